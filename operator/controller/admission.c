@@ -59,7 +59,7 @@ static void dry_run(struct turn *t)
     const struct op_render render = {.spec = t->spec,
                                      .job_uid = job->uid,
                                      .options = &t->c->options.render,
-                                     .range_violations = job->sizing->syncer_violations};
+                                     .range_violations = job->record.job.syncer_violations};
     if (op_render_syncer_pod(&render, &text, &err) == DL_OK) {
         op_request(t->c, job, OP_DRY_RUN, &op_res_pods, "", text,
                    (struct op_pending){.done = after_dry_run,

@@ -87,9 +87,9 @@ void op_ends_observe(const struct turn *t, const struct op_held_pod *held, const
         instance->is_rejected || instance->end == OP_END_STUCK || op_end_is_crash(instance->end, instance->code);
     bool is_failure = (instance->state == OP_ENDED && is_fault) || pod->restarts > held->restarts_told;
     if (pod->kind == OP_LEARNER && is_failure && held->deleted_ns == 0 && !is_echo(t, pod)) {
-        explain(t, held, t->job->ends->last_failure);
+        explain(t, held, t->job->record.attempt.failure);
     } else if (pod->kind == OP_EVALUATOR && is_failure && held->deleted_ns == 0) {
-        explain(t, held, t->job->ends->evaluator_failure);
+        explain(t, held, t->job->record.attempt.evaluator_failure);
     }
 }
 
@@ -177,7 +177,7 @@ void op_ends_tell(const struct turn *t)
 
 static void keep_last_words(struct op_job *job, const struct op_held_pod *held)
 {
-    op_cache_write_end(held, job->ends->last_words, sizeof job->ends->last_words);
+    op_cache_write_end(held, job->record.attempt.error, sizeof job->record.attempt.error);
     free(job->ends->last_output);
     job->ends->last_output = held->output != NULL ? strdup(held->output) : NULL;
 }
@@ -195,10 +195,10 @@ void op_ends_note_last_words(const struct turn *t)
             keep_last_words(job, t->bucket->pods[i]);
             return;
         }
-        if (is_failure && !pod->is_evaluator_script && (is_final || !job->ends->is_last_word_final) &&
+        if (is_failure && !pod->is_evaluator_script && (is_final || !job->record.attempt.is_error_final) &&
             !is_echo(t, pod)) {
             keep_last_words(job, t->bucket->pods[i]);
-            job->ends->is_last_word_final = is_final;
+            job->record.attempt.is_error_final = is_final;
         }
     }
 }
@@ -235,30 +235,4 @@ void op_ends_update_outcome(const struct turn *t, const struct op_facts *facts, 
         op_job_event(t->c, t->job, true, warning->is_audit ? "AuditWarning" : "LearnerWarning", action, "%s",
                      dl_warning_line(warning->site, warning->text, line));
     }
-}
-
-void op_ends_save(const struct op_job *job, struct dl_json_out *out)
-{
-    if (job->ends->last_words[0] != 0) {
-        dl_json_put_text(out, "lastError", job->ends->last_words);
-        dl_json_put_bool(out, "lastErrorIsFinal", job->ends->is_last_word_final);
-    }
-    if (job->ends->evaluator_failure[0] != 0) {
-        dl_json_put_text(out, "evaluatorFailure", job->ends->evaluator_failure);
-    }
-    if (job->ends->last_failure[0] != 0) {
-        dl_json_put_text(out, "lastFailure", job->ends->last_failure);
-    }
-}
-
-void op_ends_restore(struct op_job *job, const cJSON *saved)
-{
-    if (saved == NULL) {
-        free(dl_take(job->ends->last_output));
-    }
-    snprintf(job->ends->last_words, sizeof job->ends->last_words, "%s", dl_json_text(saved, "lastError", ""));
-    job->ends->is_last_word_final = dl_json_bool(saved, "lastErrorIsFinal", false);
-    snprintf(job->ends->last_failure, sizeof job->ends->last_failure, "%s", dl_json_text(saved, "lastFailure", ""));
-    snprintf(job->ends->evaluator_failure, sizeof job->ends->evaluator_failure, "%s",
-             dl_json_text(saved, "evaluatorFailure", ""));
 }

@@ -7,13 +7,9 @@
 #include "operator/controller/turn.h"
 
 struct op_job_ends {
-    /* The last words of a failed pod: of one that no restart can help, else of the one that failed last. */
-    char last_words[OP_CONDITION_MESSAGE_MAX];
-    char *last_output; /* That pod's termination message, or NULL. */
-    bool is_last_word_final;
-    char last_failure[OP_CONDITION_MESSAGE_MAX]; /* The last end of a learner that was its own fault or its node's. */
-    char last_end[OP_CONDITION_MESSAGE_MAX];     /* The last one that the operator did not plan, with its time. */
-    char evaluator_failure[OP_CONDITION_MESSAGE_MAX];
+    char *last_output; /* The termination message that goes with the record's error, or NULL. */
+    char last_end
+        [OP_CONDITION_MESSAGE_MAX]; /* The last end of a learner that the operator did not plan, with its time. */
     uint64_t restarts;
     struct op_outcome outcome;
     struct op_told told; /* The warnings that have become events. */
@@ -22,9 +18,6 @@ struct op_job_ends {
 /* Continues from the status that an earlier process wrote. */
 void op_ends_init(struct op_job *job, const cJSON *status);
 void op_ends_release(struct op_job *job);
-void op_ends_save(const struct op_job *job, struct dl_json_out *out);
-/* `saved` NULL forgets the failures. */
-void op_ends_restore(struct op_job *job, const cJSON *saved);
 
 /* Call for every pod before the plan, with what the planner will be told. */
 void op_ends_observe(const struct turn *t, const struct op_held_pod *held, const struct op_instance *instance);

@@ -47,7 +47,7 @@ static void create_pod(struct turn *t, uint32_t index, const struct op_pod *cons
                                      .options = &t->c->options.render,
                                      .claim = op_failover_term(job->failover_core, index).fallback,
                                      .range_violations =
-                                         job->sizing->syncer_violations | job->sizing->export_violations};
+                                         job->record.job.syncer_violations | job->sizing->export_violations};
     op_export_pod_name(job->name, index, job->wanted.shards, name);
     job->retries[OP_RETRY_EXPORT].due_ns = t->now_ns + POLL_NS;
     if (op_render_export_pod(&render, index, (uint64_t)job->generation, pods, &text, &err) == DL_OK) {

@@ -65,7 +65,7 @@ static void job_free(struct op_job *job)
         op_guest_release(job->guest);
         free(job->guest);
     }
-    free(op_life_take_saved(job));
+    cJSON_Delete(job->inherited);
     free(job->manifest);
     free(job);
 }
@@ -197,7 +197,7 @@ void op_intake_reopen(struct op_job *job)
 {
     op_planner_free(dl_take(job->planner));
     op_progress_reset(job);
-    op_ends_restore(job, NULL);
+    op_job_record_reopen(&job->record, job->budget);
     op_export_forget(job);
     op_life_reopen(job);
     if (job->guest != NULL) { /* What the last relay reported would end the job again. */
@@ -245,10 +245,9 @@ static struct op_job *job_new(struct op_controller *c, const struct op_object *o
     const cJSON *status = dl_json_member(object->json, "status");
     job->set.reported_generation = (int64_t)dl_json_u64(status, "observedGeneration", 0);
     op_life_read(job, object->json);
+    op_saved_load(c, job, status);
     op_setup_init(c, job);
-    op_proven_init(job);
     op_progress_init(job, status);
-    op_owned_init(job);
     op_status_init(job, status);
     op_ends_init(job, status);
     return job;
@@ -290,7 +289,7 @@ void op_intake_on_job(struct op_controller *c, const struct op_object *object)
         return; /* Most likely this is our own write of the status. */
     }
     if (is_new) {
-        op_saved_load_lasting(c, job);
+        op_saved_complete(job);
     }
     job->is_leaving = is_leaving;
     op_controller_wake(c, key, 0);

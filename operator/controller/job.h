@@ -1,5 +1,5 @@
-/* One job: its identity, what its spec asks for, its two pure cores, and a pointer to each module's state. Only the
- * module of the same name writes that state.
+/* One job: its identity, what its spec asks for, its record, its two pure cores, and a pointer to each module's
+ * cache. Only the module of the same name writes that cache.
  *
  * Called by the loop's thread. */
 #ifndef OP_CONTROLLER_JOB_H
@@ -8,10 +8,7 @@
 #include "operator/controller/context.h"
 #include "operator/reconcile/failover.h"
 #include "operator/reconcile/guest.h"
-
-struct op_budget { /* 0: no limit. */
-    uint64_t tokens, rounds;
-};
+#include "operator/reconcile/record.h"
 
 enum op_retry_kind {
     OP_RETRY_NONE,
@@ -55,6 +52,8 @@ struct op_job {
     char expose_host[DL_SPEC_TEXT_MAX];
 
     /* The inputs and the state of operator/reconcile. */
+    struct op_job_record record;
+    cJSON *inherited; /* The saved state of an earlier process, until the planner has loaded its part. */
     struct op_wanted wanted;
     struct op_syncer_set set;
     struct op_planner *planner;

@@ -43,7 +43,6 @@ void op_life_read(struct op_job *job, const cJSON *object)
 {
     struct op_job_life *life = job->life;
     const cJSON *status = dl_json_member(object, "status");
-    const char *saved = dl_json_text(status, "controllerState", NULL);
     life->created_ns = dl_time_or_zero(dl_json_text(dl_json_member(object, "metadata"), "creationTimestamp", ""));
     life->started_ns = dl_time_or_zero(dl_json_text(status, "startTime", ""));
     life->completed_ns = dl_time_or_zero(dl_json_text(status, "completionTime", ""));
@@ -52,25 +51,7 @@ void op_life_read(struct op_job *job, const cJSON *object)
     life->reported_rounds = dl_json_u64(dl_json_member(status, "syncer"), "round", 0);
     life->ended_generation = (int64_t)dl_json_u64(status, "observedGeneration", 0);
     life->told_generation = life->has_phase && life->phase == OP_JOB_RUNNING ? life->ended_generation : 0;
-    life->saved_state = saved != NULL ? strdup(saved) : NULL;
     op_life_choose_incarnations(job);
-}
-
-void op_life_restore(struct op_job *job, const cJSON *saved)
-{
-    job->life->trained_budget = (struct op_budget){.tokens = dl_json_u64(saved, "tokenBudget", job->budget.tokens),
-                                                   .rounds = dl_json_u64(saved, "roundBudget", job->budget.rounds)};
-    job->life->fails_over_by_default = dl_json_bool(saved, "failoverByDefault", !job->life->has_phase);
-    job->life->rolls_by_default = dl_json_bool(saved, "rollsByDefault", !job->life->has_phase);
-    job->life->tried_edit = dl_json_u64(saved, "triedEdit", 0);
-    job->life->ended_digest =
-        job->generation == job->life->ended_generation ? job->spec_digest : dl_json_u64(saved, "endedSpec", 0);
-    op_life_skip_unchanged(job);
-}
-
-char *op_life_take_saved(struct op_job *job)
-{
-    return dl_take(job->life->saved_state);
 }
 
 void op_life_on_spec(struct op_job *job, const cJSON *object)
@@ -83,7 +64,7 @@ void op_life_skip_unchanged(struct op_job *job)
 {
     struct op_job_life *life = job->life;
     if (life->completed_ns != 0 && job->generation == life->ended_generation + 1 &&
-        job->spec_digest == life->ended_digest) {
+        job->spec_digest == job->record.attempt.ended_digest) {
         life->ended_generation = job->generation;
     }
 }
@@ -91,7 +72,7 @@ void op_life_skip_unchanged(struct op_job *job)
 bool op_life_rolls(const struct op_job *job)
 {
     return job->update_strategy == DL_UPDATE_ROLLING ||
-           (job->update_strategy == DL_UPDATE_AUTO && job->life->rolls_by_default);
+           (job->update_strategy == DL_UPDATE_AUTO && job->record.job.rolls_by_default);
 }
 
 void op_life_start(struct op_job *job, int64_t wall_ns)
@@ -99,11 +80,6 @@ void op_life_start(struct op_job *job, int64_t wall_ns)
     if (!job->wanted.suspend && job->life->started_ns == 0) {
         job->life->started_ns = wall_ns;
     }
-}
-
-void op_life_on_training(struct op_job *job)
-{
-    job->life->trained_budget = job->budget;
 }
 
 void op_life_on_phase(struct op_job *job, enum op_job_phase phase, int64_t wall_ns)
@@ -114,14 +90,15 @@ void op_life_on_phase(struct op_job *job, enum op_job_phase phase, int64_t wall_
     if (op_job_is_over(phase) && job->life->completed_ns == 0) {
         job->life->completed_ns = wall_ns;
         job->life->ended_generation = job->generation;
-        job->life->ended_digest = job->spec_digest;
-        if (phase == OP_JOB_FAILED && job->life->tried_edit != 0 && job->life->tried_edit != job->wanted.edit) {
+        job->record.attempt.ended_digest = job->spec_digest;
+        if (phase == OP_JOB_FAILED && job->record.attempt.tried_edit != 0 &&
+            job->record.attempt.tried_edit != job->wanted.edit) {
             job->life->ended_generation--; /* A fix that came while the job was failing resumes it. */
-            job->life->ended_digest = 0;
+            job->record.attempt.ended_digest = 0;
         }
     }
     if (phase != OP_JOB_FINISHING && !op_job_is_over(phase)) {
-        job->life->tried_edit = job->wanted.edit;
+        job->record.attempt.tried_edit = job->wanted.edit;
     }
 }
 
@@ -136,29 +113,19 @@ void op_life_reopen(struct op_job *job)
 {
     job->life->is_settled = false;
     job->life->completed_ns = 0;
-    job->life->tried_edit = 0;
     job->life->started_ns = job->life->phase == OP_JOB_FAILED ? job->life->started_ns : 0;
-    op_life_on_training(job);
     op_life_choose_incarnations(job);
-}
-
-static bool is_raised(uint64_t before, uint64_t now)
-{
-    return before != 0 && (now == 0 || now > before);
 }
 
 bool op_life_is_continued(const struct op_job *job)
 {
-    bool is_edited = job->generation > job->life->ended_generation;
-    if (job->life->phase == OP_JOB_FAILED) {
-        return is_edited;
-    }
-    bool has_more = is_raised(job->life->trained_budget.tokens, job->budget.tokens) ||
-                    is_raised(job->life->trained_budget.rounds, job->budget.rounds);
-    /* A site cannot see that the inviting job's budget was raised, so it resumes as a stopped job does. */
-    bool may_have_work = job->life->phase == OP_JOB_STOPPED || job->guest != NULL;
-    bool is_wanted = may_have_work ? is_edited && (has_more || job->wanted.suspend) : has_more;
-    return is_wanted && job->spec_problem.reason[0] == 0;
+    const struct op_resumption now = {.phase = job->life->phase,
+                                      .budget = job->budget,
+                                      .is_edited = job->generation > job->life->ended_generation,
+                                      .is_valid = job->spec_problem.reason[0] == 0,
+                                      .is_suspended = job->wanted.suspend,
+                                      .is_guest = job->guest != NULL};
+    return op_job_record_resumes(&job->record, &now);
 }
 
 static void after_fill(struct op_controller *c, struct op_job *job, const struct op_pending *action,

@@ -12,30 +12,20 @@ struct op_job_life {
     int64_t created_ns, started_ns, completed_ns; /* Wall clock, as in the object. */
     enum op_job_phase phase;                      /* As last written. */
     bool has_phase;
-    bool is_settled;                 /* Its end is in the status; only its ttl has to pass. */
-    int64_t ended_generation;        /* The generation in which the job ended. A later one resumes a Failed job. */
-    uint64_t ended_digest;           /* That generation's `spec_digest`. */
-    uint64_t tried_edit;             /* The last `wanted.edit` before it began to end; 0: unknown. */
-    struct op_budget trained_budget; /* The last one that it trained toward. A higher one continues a finished job. */
-    bool fails_over_by_default;      /* It was created under an operator that knows failover, so Auto turns it on. */
-    bool rolls_by_default;           /* The same for rolling updates. */
+    bool is_settled;          /* Its end is in the status; only its ttl has to pass. */
+    int64_t ended_generation; /* The generation in which the job ended. A later one resumes a Failed job. */
     uint64_t incarnation_base;
     struct op_replicas replicas; /* What is still to be written. */
     bool is_deleting;            /* Its ttl has passed. */
     /* From the status of an earlier process. */
     int64_t told_generation; /* The generation that it reported as running; 0: none. */
     uint64_t reported_rounds;
-    char *saved_state; /* status.controllerState, until the planner has loaded it. */
 };
 
 /* Call when the job's spec turns out to have an invitation. */
 void op_life_choose_incarnations(struct op_job *job);
 /* Reads the status that an earlier process wrote: this one goes on from there. */
 void op_life_read(struct op_job *job, const cJSON *object);
-/* Without a record, the current budget counts. */
-void op_life_restore(struct op_job *job, const cJSON *saved);
-/* Hands over status.controllerState of an earlier process, once. The caller frees it; NULL: there is none. */
-char *op_life_take_saved(struct op_job *job);
 void op_life_on_spec(struct op_job *job, const cJSON *object);
 /* Counts the next generation of a job that is over as the one in which it ended, if its spec means the same. After a
  * gap in the generations, an edit and its reversal may have asked the job to resume. */
@@ -44,13 +34,11 @@ void op_life_skip_unchanged(struct op_job *job);
 bool op_life_rolls(const struct op_job *job);
 /* Starts the clock of a job that is not suspended. */
 void op_life_start(struct op_job *job, int64_t wall_ns);
-void op_life_on_training(struct op_job *job);
 /* Takes in the phase that is about to be reported. */
 void op_life_on_phase(struct op_job *job, enum op_job_phase phase, int64_t wall_ns);
 void op_life_on_written(struct op_job *job, enum op_job_phase phase);
 /* A Failed job keeps its start time, so an edit does not get it past its activeDeadlineSeconds. */
 void op_life_reopen(struct op_job *job);
-/* Whether the spec asks a job that is over to go on. An edit of a finished job's TTL, say, does not. */
 bool op_life_is_continued(const struct op_job *job);
 /* Keeps a derived learners.replicas current (reconcile/replicas.h). */
 void op_life_fill_replicas(struct op_controller *c, struct op_job *job);

@@ -204,7 +204,7 @@ static void send_owned(struct turn *t, enum op_owned owned)
                                .guest = job->guest,
                                .has_trained = job->progress->has_trained,
                                .is_provisional = t->is_provisional,
-                               .range_violations = job->sizing->syncer_violations};
+                               .range_violations = job->record.job.syncer_violations};
     struct dl_spec for_output; /* That claim differs from a syncer's only in its size. */
     if (owned == OP_OWNED_OUTPUT) {
         for_output = *t->spec;
@@ -229,7 +229,7 @@ static uint64_t objects_hash(const struct turn *t)
                                t->job->progress->has_trained,
                                t->is_exporting,
                                t->job->progress->has_volumes,
-                               t->job->sizing->syncer_violations,
+                               t->job->record.job.syncer_violations,
                                t->is_provisional,
                                t->holds_set};
     uint64_t hash = dl_hash64(inputs, sizeof inputs, t->job->manifest_hash);
@@ -340,11 +340,6 @@ void op_owned_on_gone(struct op_controller *c, enum op_owned owned, const char *
     }
 }
 
-void op_owned_init(struct op_job *job)
-{
-    job->owned->has_set = job->life->started_ns != 0;
-}
-
 void op_owned_on_spec(struct op_job *job)
 {
     op_retry_reset(&job->retries[OP_RETRY_OWNED]);
@@ -377,6 +372,7 @@ void op_owned_save(const struct op_job *job, struct dl_json_out *out)
 
 void op_owned_restore(struct op_job *job, const cJSON *saved)
 {
+    job->owned->has_set = job->life->started_ns != 0;
     for (int owned = OP_OWNED_PUBLIC; owned < OP_OWNED_COUNT; owned++) {
         job->owned->exposed |= dl_json_bool(saved, op_owned_kinds[owned].kind, false) ? 1u << owned : 0;
     }

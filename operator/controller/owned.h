@@ -29,8 +29,6 @@ bool op_owned_exposes(const struct turn *t, enum op_owned owned);
 void op_owned_keep(struct turn *t);
 /* An owned object has vanished: it is created again at once. */
 void op_owned_on_gone(struct op_controller *c, enum op_owned owned, const char *namespace, const char *name);
-/* Call for a new job, after op_life_read. */
-void op_owned_init(struct op_job *job);
 void op_owned_on_spec(struct op_job *job);
 /* Creates the job's Secret again, unless it exists. */
 void op_owned_renew_token(struct op_job *job);

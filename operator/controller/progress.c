@@ -181,6 +181,10 @@ static void conclude(struct op_controller *c, struct op_job *job, int64_t now_ns
         free(job->progress->view.fragments); /* The operator does not read the fragments. */
         job->progress->view.fragments = NULL;
         job->progress->view.fragment_count = 0;
+        if (job->progress->view.phase == DL_STATUS_ENDED && job->progress->view.message[0] != 0) {
+            snprintf(job->record.attempt.syncer_error, DL_WIRE_TEXT_MAX, "%.*s", DL_WIRE_TEXT_MAX - 1,
+                     job->progress->view.message);
+        }
         if (count_ended(job) > 0 && isnan(job->progress->view.loss)) { /* The learners have left. */
             job->progress->view.loss = loss;
         }
@@ -285,16 +289,10 @@ static void take_totals(struct op_job *job, const struct op_pod *pod, int64_t no
 static void take_failure(struct op_job *job, const struct op_held_pod *held)
 {
     const char *cause = held->output != NULL ? strchr(held->output, '\n') : NULL;
-    if (cause != NULL && job->progress->failure[0] == 0) {
-        snprintf(job->progress->failure, sizeof job->progress->failure, "%.*s",
-                 (int)DL_MIN(strcspn(cause + 1, "\n"), sizeof job->progress->failure - 1), cause + 1);
+    if (cause != NULL && job->record.attempt.syncer_error[0] == 0) {
+        snprintf(job->record.attempt.syncer_error, sizeof job->record.attempt.syncer_error, "%.*s",
+                 (int)DL_MIN(strcspn(cause + 1, "\n"), sizeof job->record.attempt.syncer_error - 1), cause + 1);
     }
-}
-
-const char *op_progress_failure(const struct op_job *job)
-{
-    const struct dl_job_status *view = &job->progress->view;
-    return view->phase == DL_STATUS_ENDED && view->message[0] != 0 ? view->message : job->progress->failure;
 }
 
 static bool awaits_first_answer(const struct op_job *job, const struct op_bucket *bucket)
@@ -366,7 +364,6 @@ void op_progress_reset(struct op_job *job)
         job->progress->shards[i] = (struct op_shard){.result = DL_STATUS_RESULT_NONE};
     }
     op_progress_drop_view(job);
-    job->progress->failure[0] = 0;
     job->progress->heard_ns = 0;
     job->progress->keeping = (struct dl_keeping){.known = false};
 }
@@ -386,13 +383,6 @@ void op_progress_init(struct op_job *job, const cJSON *status)
     /* Older operators did not record it. */
     job->progress->has_started_syncers = dl_json_bool(dl_json_member(status, "syncer"), "started",
                                                       job->life->started_ns != 0 || job->progress->has_trained);
-}
-
-void op_progress_restore(struct op_job *job, const cJSON *saved)
-{
-    job->progress->view.parameters =
-        dl_json_u64(saved, "parameters", 0); /* A syncer that runs out of memory cannot tell us. */
-    snprintf(job->progress->failure, sizeof job->progress->failure, "%s", dl_json_text(saved, "syncerError", ""));
 }
 
 /* --- telling --- */

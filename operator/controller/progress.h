@@ -38,13 +38,12 @@ struct op_job_progress {
     uint32_t poll_failures; /* Polls in a row that no shard answered. */
     char poll_error[200];   /* Why the last of them failed. */
     struct dl_job_status view;
-    char failure[DL_WIRE_TEXT_MAX]; /* Why a syncer has failed the job, from its termination message. */
-    struct dl_keeping keeping;      /* Shard 0's. */
-    uint32_t fragments;             /* Their number, since `view` drops them. */
-    int64_t order_due_ns;           /* When the syncers are next told to end the job. */
-    bool has_trained;               /* A round has been merged, so the volumes hold something worth keeping. */
-    bool has_volumes;               /* A syncer was scheduled, so its storage class can provide volumes. */
-    bool has_started_syncers;       /* So rounds may have been merged without the operator seeing them. */
+    struct dl_keeping keeping; /* Shard 0's. */
+    uint32_t fragments;        /* Their number, since `view` drops them. */
+    int64_t order_due_ns;      /* When the syncers are next told to end the job. */
+    bool has_trained;          /* A round has been merged, so the volumes hold something worth keeping. */
+    bool has_volumes;          /* A syncer was scheduled, so its storage class can provide volumes. */
+    bool has_started_syncers;  /* So rounds may have been merged without the operator seeing them. */
 };
 
 struct op_pod_page {
@@ -59,8 +58,6 @@ DL_MUST_CHECK enum dl_rc op_progress_fetch(struct op_controller *c, const struct
                                            const struct op_held_pod *held, const struct op_pod_page *page,
                                            struct op_pending *action, struct dl_err *err);
 void op_progress_forget(struct op_job *job);
-/* Returns why the syncers have ended the job, or "". */
-const char *op_progress_failure(const struct op_job *job);
 void op_progress_poll(struct op_controller *c, struct op_job *job, int64_t now_ns, op_shard_fn *on_shard);
 /* Reads the result of the job: from the termination message of syncers that have ended, from the
  * status of the others. */
@@ -79,7 +76,6 @@ void op_progress_reset(struct op_job *job);
 void op_progress_start_over(struct op_job *job);
 /* Call for a new job, after op_life_read. */
 void op_progress_init(struct op_job *job, const cJSON *status);
-void op_progress_restore(struct op_job *job, const cJSON *saved);
 /* Tells all syncers to end the job: "stop" or "finish". */
 void op_progress_order(struct op_controller *c, struct op_job *job, const char *name, int64_t now_ns);
 void op_progress_tell_state_loss(struct op_controller *c, struct op_job *job, const char *cause);

@@ -154,10 +154,7 @@ void op_proven_on_spec(const struct op_controller *c, struct op_job *job, const 
     for (uint32_t i = 0; i < spec->learners.pool_count; i++) {
         describe_pool(c, job, spec, i);
     }
-    if (proven->edit != job->wanted.edit) {
-        proven->edit = job->wanted.edit;
-        proven->halt.reason[0] = 0;
-    }
+    op_job_record_on_edit(&job->record, job->wanted.edit);
 }
 
 void op_proven_release(struct op_job *job)
@@ -170,7 +167,7 @@ void op_proven_release(struct op_job *job)
 
 static void forget_unless_halted(struct op_job *job, bool keeps_current)
 {
-    for (uint32_t i = 0; i < job->wanted.pool_count && job->proven->halt.reason[0] == 0; i++) {
+    for (uint32_t i = 0; i < job->wanted.pool_count && job->record.edit.halt[0] == 0; i++) {
         struct op_wanted_pool *pool = &job->wanted.pools[i];
         struct op_proven_template *template = find(job->proven, pool->name);
         if (template != NULL && !(keeps_current && pool->is_proven)) {
@@ -194,11 +191,12 @@ bool op_proven_on_annotations(struct op_job *job, const cJSON *annotations)
     uint64_t acceptance = proven->acceptance, rollback = digest_of(annotations, OP_ANNOTATION_ROLLED_BACK);
     job->wanted.rolls_back = job->wanted.suspend && dl_json_member(annotations, OP_ANNOTATION_ROLLBACK) != NULL;
     /* Commands of 0.4.0 annotate the job only while they roll it back. */
-    if ((rollback != 0 && rollback != proven->rollback) || job->wanted.rolls_back || proven->is_rolled_back) {
+    if ((rollback != 0 && rollback != job->record.job.rollback) || job->wanted.rolls_back ||
+        job->record.job.is_rolled_back) {
         forget_unless_halted(job, true);
-        proven->is_rolled_back = job->wanted.suspend;
+        job->record.job.is_rolled_back = job->wanted.suspend;
     }
-    proven->rollback = rollback;
+    job->record.job.rollback = rollback;
     proven->acceptance = digest_of(annotations, OP_ANNOTATION_ACCEPT);
     return proven->acceptance != acceptance;
 }
@@ -212,7 +210,7 @@ static bool fits_status(const struct op_job_proven *proven)
     return size <= SAVED_BYTES_MAX;
 }
 
-void op_proven_follow(struct turn *t, const char *failure)
+void op_proven_follow(struct turn *t)
 {
     struct op_job *job = t->job;
     struct op_job_proven *proven = job->proven;
@@ -220,11 +218,13 @@ void op_proven_follow(struct turn *t, const char *failure)
         forget_unless_halted(job, false);
         return;
     }
-    if ((t->plan.rollout.halt.cause != OP_HALT_NONE) != (proven->halt.reason[0] != 0)) {
-        proven->halt.reason[0] = 0;
+    if ((t->plan.rollout.halt.cause != OP_HALT_NONE) != (job->record.edit.halt[0] != 0)) {
+        struct op_problem halt = {.message = ""};
         op_problem_of_halt(&t->plan.rollout.halt, job->name,
-                           t->plan.rollout.halt.cause == OP_HALT_INVALID ? job->pod_problem.message : failure,
-                           &proven->halt);
+                           t->plan.rollout.halt.cause == OP_HALT_INVALID ? job->pod_problem.message
+                                                                         : job->record.attempt.failure,
+                           &halt);
+        memcpy(job->record.edit.halt, halt.message, sizeof halt.message);
         op_controller_wake(t->c, job->key, 0);
     }
     bool has_news = false;
@@ -258,7 +258,7 @@ bool op_proven_matches(const struct op_job *job, const struct op_pod *pod)
 
 bool op_proven_has_evaluator(const struct op_job *job)
 {
-    return job->proven->halt.reason[0] != 0 && job->wanted.pools[0].has_proven;
+    return job->record.edit.halt[0] != 0 && job->wanted.pools[0].has_proven;
 }
 
 const struct dl_spec *op_proven_spec(const struct turn *t, const struct op_change *start, struct dl_spec *room)
@@ -288,15 +288,6 @@ void op_proven_save(const struct op_job *job, struct dl_json_out *out)
     if (proven->count == 0 || !fits_status(proven)) {
         return;
     }
-    dl_json_object_begin(out, "proven");
-    dl_json_put_u64(out, "rollback", proven->rollback);
-    if (proven->is_rolled_back) {
-        dl_json_put_bool(out, "rolledBack", true);
-    }
-    if (proven->halt.reason[0] != 0) {
-        dl_json_put_u64(out, "edit", proven->edit);
-        dl_json_put_text(out, "halt", proven->halt.message);
-    }
     dl_json_array_begin(out, "pools");
     for (uint32_t i = 0; i < job->wanted.pool_count; i++) {
         const struct op_proven_template *template = find(proven, job->wanted.pools[i].name);
@@ -308,24 +299,11 @@ void op_proven_save(const struct op_job *job, struct dl_json_out *out)
         }
     }
     dl_json_array_end(out);
-    dl_json_object_end(out);
 }
 
-void op_proven_init(struct op_job *job)
+void op_proven_init(struct op_job *job, const cJSON *saved)
 {
-    struct dl_err ignored;
-    DL_AUTO_JSON cJSON *state = NULL;
-    const char *text = job->life->saved_state;
-    if (text == NULL || dl_json_parse(text, strlen(text), &state, &ignored) != DL_OK) {
-        return;
-    }
-    const cJSON *saved = dl_json_member(state, "proven"), *item;
-    job->proven->rollback = dl_json_u64(saved, "rollback", 0);
-    job->proven->is_rolled_back = dl_json_bool(saved, "rolledBack", false);
-    job->proven->edit = dl_json_u64(saved, "edit", 0);
-    if (dl_json_member(saved, "halt") != NULL) {
-        op_problem_set(&job->proven->halt, "RolloutHalted", "%s", dl_json_text(saved, "halt", ""));
-    }
+    const cJSON *item;
     cJSON_ArrayForEach(item, dl_json_member(saved, "pools"))
     {
         struct op_proven_template template = {.pool.template_json =

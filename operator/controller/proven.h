@@ -24,21 +24,18 @@ struct op_job_proven {
     /* As their namesakes in op_job, for pools whose proven template is not the current one. */
     uint64_t pool_digests[OP_POOL_NONE + 1], revisions[OP_POOL_NONE + 1], evaluator_revision;
     enum dl_gang_scheduler schedulers[OP_POOL_NONE + 1];
-    uint64_t edit;                 /* The value of op_wanted.edit that `halt` is about. */
-    uint64_t acceptance, rollback; /* Digests of the job's annotations; 0: it has none. */
-    bool is_rolled_back;           /* The job has not been resumed since. */
-    struct op_problem halt;        /* Why the current templates have failed, if they have. */
+    uint64_t acceptance; /* A digest of the job's annotation; 0: it has none. */
 };
 
-/* Call for a new job, after op_life_read and before its spec is read. */
-void op_proven_init(struct op_job *job);
+/* Call for a new job, before its spec is read. */
+void op_proven_init(struct op_job *job, const cJSON *saved);
 void op_proven_release(struct op_job *job);
 /* Completes `job->wanted`. Call once that and the revisions have been set from the spec. */
 void op_proven_on_spec(const struct op_controller *c, struct op_job *job, const struct dl_spec *spec);
 /* Call for every change of the job, after its spec was read. Returns whether the job needs a new plan. */
 bool op_proven_on_annotations(struct op_job *job, const cJSON *annotations);
-/* Takes in the plan's verdicts. `failure` describes the last failure of a learner's pod. */
-void op_proven_follow(struct turn *t, const char *failure);
+/* Takes in the plan's verdicts. */
+void op_proven_follow(struct turn *t);
 void op_proven_save(const struct op_job *job, struct dl_json_out *out);
 
 /* Whether a learner's or the evaluator's pod was created from a proven template that is not the current one. */

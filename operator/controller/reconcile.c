@@ -1,6 +1,7 @@
 /* One reconcile pass over one job (see reconcile.h). */
 #include "operator/controller/reconcile.h"
 
+#include <assert.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -182,7 +183,7 @@ static bool plan(struct turn *t)
     if (job->planner == NULL && op_planner_new(&job->planner, &err) != DL_OK) {
         return false;
     }
-    op_saved_load(job);
+    op_saved_load_planner(job);
     uint32_t count = t->bucket != NULL ? t->bucket->count : 0;
     DL_AUTO_FREE struct op_instance *instances = calloc(count + 1, sizeof *instances);
     if (instances == NULL) {
@@ -236,7 +237,7 @@ static bool plan(struct turn *t)
     op_plan_make(job->planner, &t->wanted, &progress, instances, count, t->wall_ns, &t->plan);
     op_setup_report(t);
     if (!progress.finishing && t->plan.phase != OP_JOB_FINISHING && !op_job_is_over(t->plan.phase)) {
-        op_life_on_training(job);
+        job->record.job.trained_budget = job->budget;
     }
     return true;
 }
@@ -284,7 +285,7 @@ static void turn_of_job(struct turn *t)
     op_pods_carry_out(t);
     op_agents_keep(t);
     op_spares_keep(t);
-    op_proven_follow(t, job->ends->last_failure);
+    op_proven_follow(t);
     op_status_say(t);
     op_status_tell_advice(t);
     if (t->plan.next_ns != INT64_MAX) {
@@ -292,6 +293,21 @@ static void turn_of_job(struct turn *t)
     }
     if (t->plan.syncers_ready > 0 && !op_job_is_over(t->plan.phase)) {
         op_controller_wake(t->c, job->key, DL_MAX(job->progress->poll_due_ns, t->now_ns + OP_SETTLE_NS));
+    }
+}
+
+/* None of these depends on what a spec or a stored status contains. */
+static void check_invariants(const struct turn *t)
+{
+    const struct op_job *job = t->job;
+    assert(job->planner == NULL || (job->inherited == NULL && job->record.edit.digest == job->wanted.edit));
+    assert(!job->life->is_settled || op_job_is_over(job->life->phase));
+    assert(job->retries[OP_RETRY_OWNED].pending <= OP_OWNED_COUNT);
+    for (const struct op_change *it = t->plan.changes; it < t->plan.changes + t->plan.change_count; it++) {
+        assert(it->type != OP_START || (!job->life->is_settled && !job->wanted.suspend && it->kind != OP_SYNCER));
+        assert(it->type != OP_START || job->record.job.setup.stage != OP_SETUP_HELD);
+        assert(it->type != OP_START || it->kind != OP_LEARNER || it->uses_proven || job->record.edit.halt[0] == 0 ||
+               !op_wanted_has_proven(&t->wanted, it->pool));
     }
 }
 
@@ -306,5 +322,6 @@ void op_reconcile(struct op_controller *c, const char *job_key)
     t.now_ns = op_loop_now_ns(c->loop);
     t.wall_ns = dl_wall_ns();
     turn_of_job(&t);
+    check_invariants(&t);
     dl_spec_free(t.spec);
 }

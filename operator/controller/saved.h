@@ -7,13 +7,13 @@
 #include "operator/controller/context.h"
 #include "operator/controller/job.h"
 
-char *op_saved_write_end(const struct op_job *job);
-/* Loads what op_saved_write_end writes. Call once a new job's spec is read. Without a record, the current budget
- * counts. */
-void op_saved_load_lasting(const struct op_controller *c, struct op_job *job);
-/* Returns the text for status.controllerState, which the caller frees; NULL: there is none. */
-char *op_saved_write(const struct op_job *job);
-/* Loads `job->life->saved_state`, if there is one, into the job and its new planner. */
-void op_saved_load(struct op_job *job);
+/* Returns the text for status.controllerState, which the caller frees; NULL: the present one should stay. */
+char *op_saved_write(const struct op_job *job, bool is_over);
+/* Call for a new job, after op_life_read. */
+void op_saved_load(const struct op_controller *c, struct op_job *job, const cJSON *status);
+/* Takes from a new job's spec what older operators did not save. */
+void op_saved_complete(struct op_job *job);
+/* Call before each plan. The planner's part needs a valid spec, and is loaded once. */
+void op_saved_load_planner(struct op_job *job);
 
 #endif

@@ -19,75 +19,24 @@
 
 #define BOOT_NS (600 * OP_SECOND) /* A node that has been unready for longer is not booting. */
 
-static const char *const stage_names[] = {"done", "open", "held", "replacing"};
-
-/* --- the saved state --- */
-
-static enum op_setup_stage stage_of(const cJSON *saved)
-{
-    const char *name = dl_json_text(dl_json_member(saved, "setup"), "stage", "");
-    for (size_t i = 0; i < DL_COUNT_OF(stage_names); i++) {
-        if (strcmp(name, stage_names[i]) == 0) {
-            return (enum op_setup_stage)i;
-        }
-    }
-    return OP_SETUP_DONE;
-}
-
-/* Returns NULL if there is none. */
-static cJSON *parse_saved(const char *text)
-{
-    struct dl_err ignored;
-    cJSON *saved = NULL;
-    return text != NULL && dl_json_parse(text, strlen(text), &saved, &ignored) == DL_OK ? saved : NULL;
-}
-
 void op_setup_init(const struct op_controller *c, struct op_job *job)
 {
-    struct op_job_setup *setup = job->setup;
-    DL_AUTO_JSON cJSON *saved = parse_saved(job->life->saved_state);
-    const cJSON *own = dl_json_member(saved, "setup");
-    bool sizes = c->options.render.caps.memory_bytes > 0;
-    op_shape_init(job, saved, sizes && !job->life->has_phase);
-    setup->stage = job->life->has_phase ? stage_of(saved) : OP_SETUP_OPEN;
-    if (!sizes && setup->stage != OP_SETUP_DONE) {
-        setup->stage = OP_SETUP_DONE;
-        op_shape_choose(job, 0, 0);
+    struct op_for_job *saved = &job->record.job;
+    if (c->options.render.caps.memory_bytes <= 0 && saved->setup.stage != OP_SETUP_DONE) {
+        saved->setup = (struct op_setup){.stage = OP_SETUP_DONE};
+        saved->shards = saved->fragments = 0;
     }
-    setup->quiet_ns = job->life->has_phase ? op_loop_now_ns(c->loop) + OP_LATE_REQUEST_NS : 0;
-    setup->parameters = dl_json_u64(own, "parameters", 0);
-    setup->held_for = dl_json_u64(own, "heldFor", 0);
-    if (setup->stage == OP_SETUP_HELD) {
-        op_problem_set(&setup->problem, "SyncerTooSmall", "%s", dl_json_text(own, "message", ""));
-    }
+    job->setup->quiet_ns = job->life->has_phase ? op_loop_now_ns(c->loop) + OP_LATE_REQUEST_NS : 0;
 }
 
 bool op_setup_on_status(struct op_job *job, const cJSON *status)
 {
-    if (job->setup->stage != OP_SETUP_REPLACING || job->setup->is_recorded) {
+    if (job->record.job.setup.stage != OP_SETUP_REPLACING || job->setup->is_recorded) {
         return false;
     }
-    DL_AUTO_JSON cJSON *saved = parse_saved(dl_json_text(status, "controllerState", NULL));
-    job->setup->is_recorded = stage_of(saved) == OP_SETUP_REPLACING;
+    DL_AUTO_JSON cJSON *saved = cJSON_Parse(dl_json_text(status, "controllerState", ""));
+    job->setup->is_recorded = dl_json_is(dl_json_member(saved, "setup"), "stage", "replacing");
     return job->setup->is_recorded;
-}
-
-void op_setup_save(const struct op_job *job, struct dl_json_out *out)
-{
-    const struct op_job_setup *setup = job->setup;
-    op_shape_save(job, out);
-    if (setup->stage == OP_SETUP_DONE) {
-        return;
-    }
-    dl_json_object_begin(out, "setup");
-    dl_json_put_text(out, "stage", stage_names[setup->stage]);
-    if (setup->stage == OP_SETUP_REPLACING) {
-        dl_json_put_u64(out, "parameters", setup->parameters);
-    } else if (setup->stage == OP_SETUP_HELD) {
-        dl_json_put_u64(out, "heldFor", setup->held_for);
-        dl_json_put_text(out, "message", setup->problem.message);
-    }
-    dl_json_object_end(out);
 }
 
 /* --- the first syncers --- */
@@ -137,7 +86,7 @@ static bool may_be_replaced(const struct op_job *job)
 
 static bool changes_shape(const struct op_job *job)
 {
-    return job->shape->shards != 0 || job->shape->fragments != 0;
+    return job->record.job.shards != 0 || job->record.job.fragments != 0;
 }
 
 static uint64_t limits_digest(const struct turn *t)
@@ -148,7 +97,7 @@ static uint64_t limits_digest(const struct turn *t)
 /* `parameters` 0: the syncers stay as they are. */
 static void finish(struct turn *t, uint64_t parameters)
 {
-    *t->job->setup = (struct op_job_setup){.stage = OP_SETUP_DONE};
+    t->job->record.job.setup = (struct op_setup){.stage = OP_SETUP_DONE};
     op_retry_reset(&t->job->retries[OP_RETRY_SETUP]);
     if (parameters != 0) {
         op_sizing_grow(t, parameters);
@@ -170,18 +119,19 @@ static void decide(struct turn *t, const struct op_stored_shape *need, struct dl
         spec->syncer.shards = need->shards;
         spec->sync.fragments = job->shape->lacks_fragments && need->fragments != 0 ? need->fragments : fragments;
     }
-    if (!op_autosize_choose(sizing, caps, need->parameters, is_free && need->shards == 0, spec, &job->setup->problem)) {
-        job->setup->stage = OP_SETUP_HELD;
-        job->setup->held_for = limits_digest(t);
+    struct op_problem obstacle;
+    if (!op_autosize_choose(sizing, caps, need->parameters, is_free && need->shards == 0, spec, &obstacle)) {
+        memcpy(job->record.job.setup.message, obstacle.message, sizeof obstacle.message);
+        job->record.job.setup.stage = OP_SETUP_HELD;
+        job->record.job.setup.held_for = limits_digest(t);
         return;
     }
-    op_shape_choose(job, spec->syncer.shards != shards ? spec->syncer.shards : 0,
-                    spec->sync.fragments != fragments ? spec->sync.fragments : 0);
+    job->record.job.shards = spec->syncer.shards != shards ? spec->syncer.shards : 0;
+    job->record.job.fragments = spec->sync.fragments != fragments ? spec->sync.fragments : 0;
     bool outgrows = job->set.observed != NULL && sizing->omits_volume &&
                     op_autosize_volume_bytes(caps, spec, need->parameters) > smallest_volume(t);
     if (owns && (changes_shape(job) || outgrows || need->shards != 0)) {
-        *job->setup = (struct op_job_setup){
-            .stage = OP_SETUP_REPLACING, .parameters = need->parameters, .quiet_ns = job->setup->quiet_ns};
+        job->record.job.setup = (struct op_setup){.stage = OP_SETUP_REPLACING, .parameters = need->parameters};
     } else {
         finish(t, need->parameters);
     }
@@ -224,7 +174,7 @@ static void await_model(struct turn *t)
     if (job->guest != NULL || !job->sizing->autosize.is_enabled || has_only_guests || has_weights(t)) {
         finish(t, 0);
     } else if (!find_need(t, &need)) {
-        job->setup->stage = job->is_built_in ? OP_SETUP_DONE : OP_SETUP_OPEN;
+        job->record.job.setup.stage = job->is_built_in ? OP_SETUP_DONE : OP_SETUP_OPEN;
     } else if (t->c->knows_claims && op_shape_parse(job, &spec, &ignored) == DL_OK) {
         decide(t, &need, spec);
         dl_spec_free(spec);
@@ -240,7 +190,7 @@ static void after_delete(struct op_controller *c, struct op_job *job, const stru
 {
     (void)c;
     bool is_gone = result->rc == DL_OK || result->rc == DL_ENOTFOUND || result->rc == DL_ECONFLICT;
-    if (job->setup->stage != OP_SETUP_REPLACING) {
+    if (job->record.job.setup.stage != OP_SETUP_REPLACING) {
         return;
     }
     job->retries[OP_RETRY_SETUP].problem.reason[0] = 0;
@@ -268,25 +218,26 @@ static void delete_set(struct turn *t)
 static void replace(struct turn *t)
 {
     struct op_job *job = t->job;
-    const struct op_job_setup *setup = job->setup;
+    const struct op_setup *setup = &job->record.job.setup;
     if (job->set.observed != NULL && job->set.observed->sized_for != 0) { /* The saved state was behind. */
         finish(t, setup->parameters);
         return;
     }
-    if (!setup->is_recorded) {
+    if (!job->setup->is_recorded) {
         return;
     }
     if (job->set.observed != NULL) {
         delete_set(t);
         return;
     }
-    if (op_turn_count_syncers(t) > 0 || !t->c->knows_claims || claims_of(t)->count > 0 || t->now_ns < setup->quiet_ns) {
+    if (op_turn_count_syncers(t) > 0 || !t->c->knows_claims || claims_of(t)->count > 0 ||
+        t->now_ns < job->setup->quiet_ns) {
         op_controller_wake(t->c, job->key, t->now_ns + OP_SECOND);
         return;
     }
     op_progress_start_over(job);
     /* The spec changes last, so that an earlier operator would also find it to agree with the volumes. */
-    if ((!changes_shape(job) || (setup->is_drained && t->spares == NULL)) && op_shape_publish(t->c, job)) {
+    if ((!changes_shape(job) || (job->setup->is_drained && t->spares == NULL)) && op_shape_publish(t->c, job)) {
         finish(t, setup->parameters);
     }
 }
@@ -294,10 +245,11 @@ static void replace(struct turn *t)
 void op_setup_advance(struct turn *t)
 {
     struct op_job *job = t->job;
-    struct op_job_setup *setup = job->setup;
+    struct op_setup *setup = &job->record.job.setup;
     /* A syncer remembers the largest model that it has refused, and the edit may have made the model smaller. */
     if (setup->stage == OP_SETUP_HELD && setup->held_for != limits_digest(t) && op_turn_count_syncers(t) == 0) {
-        *setup = (struct op_job_setup){.stage = OP_SETUP_OPEN, .quiet_ns = setup->quiet_ns};
+        *setup = (struct op_setup){.stage = OP_SETUP_OPEN};
+        job->setup->is_drained = false;
         op_progress_start_over(job);
     }
     if (setup->stage == OP_SETUP_OPEN) {
@@ -351,7 +303,8 @@ static bool expects_syncers(const struct turn *t)
 /* A learner's pod names all shards, so none of the first ones may meet the new syncers. */
 static bool pauses(const struct op_job *job)
 {
-    return job->setup->stage == OP_SETUP_HELD || (job->setup->stage == OP_SETUP_REPLACING && changes_shape(job));
+    return job->record.job.setup.stage == OP_SETUP_HELD ||
+           (job->record.job.setup.stage == OP_SETUP_REPLACING && changes_shape(job));
 }
 
 void op_setup_restrict(struct turn *t, struct op_progress *progress)
@@ -369,14 +322,14 @@ void op_setup_restrict(struct turn *t, struct op_progress *progress)
 void op_setup_report(struct turn *t)
 {
     struct op_job *job = t->job;
-    struct op_job_setup *setup = job->setup;
+    struct op_setup *setup = &job->record.job.setup;
     if (!pauses(job) && setup->stage != OP_SETUP_REPLACING) {
         return;
     }
-    if (!setup->is_drained && t->plan.phase == OP_JOB_SUSPENDED) {
+    if (!job->setup->is_drained && t->plan.phase == OP_JOB_SUSPENDED) {
         op_controller_wake(t->c, job->key, 0);
     }
-    setup->is_drained = t->plan.phase == OP_JOB_SUSPENDED;
+    job->setup->is_drained = t->plan.phase == OP_JOB_SUSPENDED;
     t->wanted.suspend = job->wanted.suspend;
     if (!job->wanted.suspend && t->plan.phase < OP_JOB_FINISHING) {
         t->plan.phase = OP_JOB_PENDING;

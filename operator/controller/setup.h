@@ -20,19 +20,13 @@
 
 #include "operator/controller/turn.h"
 
-enum op_setup_stage { OP_SETUP_DONE, OP_SETUP_OPEN, OP_SETUP_HELD, OP_SETUP_REPLACING };
-
 struct op_job_setup {
-    enum op_setup_stage stage;
-    struct op_problem problem; /* Why it is held. */
-    uint64_t held_for;         /* A digest of the spec and the limits that could not hold the model. */
-    int64_t quiet_ns;          /* Monotonic; until then, the previous operator's apply may bring the first set back. */
-    uint64_t parameters;       /* The rest is for OP_SETUP_REPLACING. */
-    bool is_recorded;          /* The watch has shown this stage in the status. */
-    bool is_drained;           /* The last plan has found no pod. */
+    int64_t quiet_ns; /* Monotonic; until then, the previous operator's apply may bring the first set back. */
+    bool is_recorded; /* The watch has shown OP_SETUP_REPLACING in the status. */
+    bool is_drained;  /* The last plan has found no pod. */
 };
 
-/* Call for a new job, after op_life_read. It also initializes the job's shape. */
+/* Call for a new job, once its record is read. */
 void op_setup_init(const struct op_controller *c, struct op_job *job);
 /* Takes in each version of the status. Returns whether the job has waited for it. */
 bool op_setup_on_status(struct op_job *job, const cJSON *status);
@@ -41,6 +35,5 @@ void op_setup_advance(struct turn *t);
 /* Call around op_plan_make. In between, a job whose learners must go is planned as a suspended one. */
 void op_setup_restrict(struct turn *t, struct op_progress *progress);
 void op_setup_report(struct turn *t);
-void op_setup_save(const struct op_job *job, struct dl_json_out *out);
 
 #endif

@@ -4,51 +4,37 @@
 #include "common/mem.h"
 #include "operator/controller/request.h"
 
-void op_shape_init(struct op_job *job, const cJSON *saved, bool is_new)
-{
-    job->shape->is_ours = dl_json_bool(saved, "choosesShards", is_new);
-    op_shape_choose(job, DL_MIN(dl_json_u32(saved, "chosenShards", 0), (uint32_t)DL_SPEC_SHARDS_MAX),
-                    DL_MIN(dl_json_u32(saved, "chosenFragments", 0), (uint32_t)DL_SPEC_FRAGMENTS_MAX));
-}
-
 void op_shape_on_spec(struct op_job *job, const cJSON *object)
 {
-    struct op_job_shape *shape = job->shape;
     const cJSON *spec = dl_json_member(object, "spec");
-    shape->lacks_shards = dl_json_member(dl_json_member(spec, "syncer"), "shards") == NULL;
-    shape->lacks_fragments = dl_json_member(dl_json_member(spec, "sync"), "fragments") == NULL;
+    job->shape->lacks_shards = dl_json_member(dl_json_member(spec, "syncer"), "shards") == NULL;
+    job->shape->lacks_fragments = dl_json_member(dl_json_member(spec, "sync"), "fragments") == NULL;
     /* Without a status, the operator cannot have written them yet. */
-    shape->is_ours = shape->is_ours && (shape->lacks_shards || dl_json_member(object, "status") != NULL);
+    job->record.job.chooses_shards =
+        job->record.job.chooses_shards && (job->shape->lacks_shards || dl_json_member(object, "status") != NULL);
     op_retry_reset(&job->retries[OP_RETRY_SHAPE]);
 }
 
-static bool misses_shards(const struct op_job_shape *shape)
+static bool misses_shards(const struct op_job *job)
 {
-    return shape->shards != 0 && shape->lacks_shards;
+    return job->record.job.shards != 0 && job->shape->lacks_shards;
 }
 
-static bool misses_fragments(const struct op_job_shape *shape)
+static bool misses_fragments(const struct op_job *job)
 {
-    return shape->fragments != 0 && shape->lacks_fragments;
+    return job->record.job.fragments != 0 && job->shape->lacks_fragments;
 }
 
 enum dl_rc op_shape_parse(const struct op_job *job, struct dl_spec **out, struct dl_err *err)
 {
-    const struct op_job_shape *shape = job->shape;
     enum dl_rc rc = dl_spec_parse_stored(job->manifest, job->manifest_size, "the job", out, err);
-    if (rc == DL_OK && (misses_shards(shape) || misses_fragments(shape))) {
+    if (rc == DL_OK && (misses_shards(job) || misses_fragments(job))) {
         struct dl_spec *spec = *out;
-        spec->syncer.shards = misses_shards(shape) ? shape->shards : spec->syncer.shards;
-        spec->sync.fragments = misses_fragments(shape) ? shape->fragments : spec->sync.fragments;
+        spec->syncer.shards = misses_shards(job) ? job->record.job.shards : spec->syncer.shards;
+        spec->sync.fragments = misses_fragments(job) ? job->record.job.fragments : spec->sync.fragments;
         spec->sync.tuned.fragments = false; /* As if the manifest had named either value. */
     }
     return rc;
-}
-
-void op_shape_choose(struct op_job *job, uint32_t shards, uint32_t fragments)
-{
-    job->shape->shards = shards;
-    job->shape->fragments = fragments;
 }
 
 static void after_publish(struct op_controller *c, struct op_job *job, const struct op_pending *action,
@@ -76,11 +62,11 @@ static char *write_patch(const struct op_job *job)
     dl_json_put_text(&out, "uid", job->uid);
     dl_json_object_end(&out);
     dl_json_object_begin(&out, "spec");
-    if (misses_shards(job->shape)) {
-        put_number(&out, "syncer", "shards", job->shape->shards);
+    if (misses_shards(job)) {
+        put_number(&out, "syncer", "shards", job->record.job.shards);
     }
-    if (misses_fragments(job->shape)) {
-        put_number(&out, "sync", "fragments", job->shape->fragments);
+    if (misses_fragments(job)) {
+        put_number(&out, "sync", "fragments", job->record.job.fragments);
     }
     dl_json_object_end(&out);
     dl_json_object_end(&out);
@@ -89,8 +75,7 @@ static char *write_patch(const struct op_job *job)
 
 bool op_shape_publish(struct op_controller *c, struct op_job *job)
 {
-    struct op_job_shape *shape = job->shape;
-    if (!misses_shards(shape) && !misses_fragments(shape)) {
+    if (!misses_shards(job) && !misses_fragments(job)) {
         return true;
     }
     if (op_retry_take(c, job, OP_RETRY_SHAPE, OP_ASK_AGAIN_NS)) {
@@ -99,15 +84,4 @@ bool op_shape_publish(struct op_controller *c, struct op_job *job)
                    (struct op_pending){.done = after_publish, .retry = OP_RETRY_SHAPE});
     }
     return false;
-}
-
-void op_shape_save(const struct op_job *job, struct dl_json_out *out)
-{
-    if (job->shape->is_ours) {
-        dl_json_put_bool(out, "choosesShards", true);
-    }
-    if (job->shape->shards != 0 || job->shape->fragments != 0) {
-        dl_json_put_u64(out, "chosenShards", job->shape->shards);
-        dl_json_put_u64(out, "chosenFragments", job->shape->fragments);
-    }
 }

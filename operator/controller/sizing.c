@@ -33,7 +33,7 @@ bool op_sizing_parse(struct turn *t)
     inherit_memory(t->job);
     /* An export pod has the syncers' resources, and may be the first to meet a LimitRange's default limit. */
     uint32_t violations =
-        t->job->sizing->syncer_violations |
+        t->job->record.job.syncer_violations |
         (t->job->sizing->export_violations & (OP_RANGE_CPU_ABOVE_LIMIT | OP_RANGE_MEMORY_ABOVE_LIMIT));
     if (!op_autosize_apply(&t->job->sizing->autosize, &t->c->options.render.caps, violations, t->spec)) {
         dl_spec_free(dl_take(t->spec));
@@ -46,7 +46,7 @@ bool op_sizing_parse(struct turn *t)
 static uint64_t known_parameters(const struct op_job *job)
 {
     /* The StatefulSet may be newer than the saved state. */
-    uint64_t known = DL_MAX(job->sizing->parameters, job->set.observed != NULL ? job->set.observed->sized_for : 0);
+    uint64_t known = DL_MAX(job->record.job.parameters, job->set.observed != NULL ? job->set.observed->sized_for : 0);
     return job->built_in_parameters != 0 ? job->built_in_parameters : DL_MAX(known, job->sizing->autosize.parameters);
 }
 
@@ -66,7 +66,7 @@ static bool update_relay(struct turn *t, uint64_t reported)
     if (grows) {
         op_job_event(t->c, job, false, "SyncersSized", "Reconcile", "sizing the relay for %" PRIu64 " parameters",
                      load.parameters);
-        job->sizing->syncer_violations = 0;
+        job->record.job.syncer_violations = 0;
         dl_spec_free(dl_take(t->spec));
         (void)op_sizing_parse(t);
     }
@@ -86,8 +86,8 @@ void op_sizing_grow(struct turn *t, uint64_t parameters)
     op_job_event(t->c, job, false, "SyncersSized", "Reconcile",
                  "sizing the syncers for %" PRIu64 " parameters in %u shard%s", parameters, written->syncer.shards,
                  written->syncer.shards == 1 ? "" : "s");
-    job->sizing->parameters = DL_MAX(job->sizing->parameters, parameters);
-    job->sizing->syncer_violations = 0; /* They were about the previous requests. */
+    job->record.job.parameters = DL_MAX(job->record.job.parameters, parameters);
+    job->record.job.syncer_violations = 0; /* They were about the previous requests. */
     dl_spec_free(written);
     dl_spec_free(dl_take(t->spec));
 }
@@ -99,7 +99,7 @@ bool op_sizing_update(struct turn *t, uint64_t reported)
     }
     struct op_job *job = t->job;
     const struct op_autosize_caps *caps = &t->c->options.render.caps;
-    job->sizing->parameters = reported != 0 ? reported : job->sizing->parameters;
+    job->record.job.parameters = reported != 0 ? reported : job->record.job.parameters;
     uint64_t parameters = known_parameters(job);
     inherit_memory(job);
     if (parameters == job->sizing->parameters_checked) {
@@ -119,19 +119,19 @@ bool op_sizing_update(struct turn *t, uint64_t reported)
 
 void op_sizing_on_spec(struct op_job *job, const struct dl_spec *spec, uint64_t template_digest, bool omits_volume)
 {
-    if (template_digest != job->set.template_digest) {
-        job->sizing->syncer_violations = 0; /* They may have been the previous template's. */
+    if (job->set.first_generation != 0 && template_digest != job->set.template_digest) {
+        job->record.job.syncer_violations = 0; /* They may have been the previous template's. */
     }
     job->sizing->parameters_checked = UINT64_MAX;
-    job->sizing->autosize.chooses_shards = job->shape->is_ours;
+    job->sizing->autosize.chooses_shards = job->record.job.chooses_shards;
     op_autosize_on_spec(&job->sizing->autosize, spec, omits_volume);
 }
 
 bool op_sizing_learn(struct op_job *job, bool is_export, const struct op_pending *action,
                      const struct op_result *result)
 {
-    return op_request_learn_violations(action, result,
-                                       is_export ? &job->sizing->export_violations : &job->sizing->syncer_violations);
+    return op_request_learn_violations(
+        action, result, is_export ? &job->sizing->export_violations : &job->record.job.syncer_violations);
 }
 
 void op_sizing_output(const struct turn *t, char out[sizeof t->spec->syncer.storage_size])
@@ -167,9 +167,4 @@ void op_sizing_restore(const struct op_controller *c, struct op_job *job, const 
     bool is_settled = job->sizing->is_inherited && autosize->parameters == 0 && job->life->reported_rounds > 0;
     autosize->is_enabled =
         dl_json_bool(saved, "sizing", !job->life->has_phase) && c->options.render.caps.memory_bytes > 0 && !is_settled;
-}
-
-void op_sizing_restore_violations(struct op_job *job, const cJSON *saved)
-{
-    job->sizing->syncer_violations = dl_json_u32(saved, "limitRange", 0);
 }

@@ -13,11 +13,10 @@
 
 struct op_job_sizing {
     struct op_autosize autosize;
-    uint64_t parameters;         /* The model's size as the syncers reported it; 0: unknown. */
     uint64_t parameters_checked; /* The size that `problem` is about. UINT64_MAX: the spec has changed since. */
     bool is_inherited;           /* An operator that saved no memory request made the StatefulSet. */
     struct op_problem problem;
-    uint32_t syncer_violations, export_violations; /* See reconcile/admission.h. */
+    uint32_t export_violations; /* See reconcile/admission.h. */
 };
 
 /* Parses and sizes the job's spec, once in a turn. False: it cannot be parsed, and the job's status says why. */
@@ -35,6 +34,5 @@ bool op_sizing_learn(struct op_job *job, bool is_export, const struct op_pending
 void op_sizing_output(const struct turn *t, char out[sizeof t->spec->syncer.storage_size]);
 void op_sizing_save(const struct op_job *job, struct dl_json_out *out);
 void op_sizing_restore(const struct op_controller *c, struct op_job *job, const cJSON *saved);
-void op_sizing_restore_violations(struct op_job *job, const cJSON *saved);
 
 #endif

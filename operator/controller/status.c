@@ -17,13 +17,9 @@
 #include "operator/controller/life.h"
 #include "operator/controller/owned.h"
 #include "operator/controller/progress.h"
-#include "operator/controller/proven.h"
 #include "operator/controller/request.h"
 #include "operator/controller/saved.h"
-#include "operator/controller/setup.h"
-#include "operator/controller/shape.h"
 #include "operator/controller/sizing.h"
-#include "operator/controller/syncers.h"
 #include "operator/controller/token.h"
 #include "operator/kube/queue.h"
 #include "operator/reconcile/storage_problem.h"
@@ -116,7 +112,11 @@ static void find_problem(struct turn *t)
             return;
         }
     }
-    if (take(t, &job->setup->problem) || take(t, &job->pod_problem)) {
+    if (job->record.job.setup.stage == OP_SETUP_HELD) {
+        op_problem_set(&t->problem, "SyncerTooSmall", "%s", job->record.job.setup.message);
+        return;
+    }
+    if (take(t, &job->pod_problem)) {
         return;
     }
     for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
@@ -134,12 +134,13 @@ static void find_problem(struct turn *t)
         op_guest_problem(job->guest, &t->problem);
     }
     find_syncer_problem(t);
-    if (t->problem.reason[0] == 0 && t->plan.crash_looping > 0 && job->ends->last_words[0] != 0) {
-        op_problem_set(&t->problem, "CrashLoop", "%s", job->ends->last_words); /* The pod that showed it may be gone. */
+    if (t->problem.reason[0] == 0 && t->plan.crash_looping > 0 && job->record.attempt.error[0] != 0) {
+        op_problem_set(&t->problem, "CrashLoop", "%s",
+                       job->record.attempt.error); /* The pod that showed it may be gone. */
     }
     if (t->problem.reason[0] == 0 && t->plan.phase == OP_JOB_RUNNING && job->planner != NULL &&
         op_planner_has_failing_starts(job->planner)) {
-        op_problem_set(&t->problem, "StartFailed", "%s", job->ends->last_failure);
+        op_problem_set(&t->problem, "StartFailed", "%s", job->record.attempt.failure);
     }
     if (lacks_syncers && t->problem.reason[0] == 0 && job->owned->done[OP_OWNED_SET] != 0) {
         op_problem_set(&t->problem, "SyncersMissing",
@@ -169,11 +170,13 @@ static void find_rollout_problem(struct turn *t)
     if (t->wanted.is_status_stale || t->failover.reason[0] != 0) {
         return;
     }
-    if (t->job->proven->halt.reason[0] != 0 && t->plan.phase == OP_JOB_RUNNING) {
+    if (t->job->record.edit.halt[0] != 0 && t->plan.phase == OP_JOB_RUNNING) {
         /* The halt may last for weeks, and must not hide what keeps the proven template from training. */
         bool has_worse =
             t->problem.reason[0] != 0 && (t->plan.connected == 0 || t->job->progress->view.degraded[0] != 0);
-        t->problem = has_worse ? t->problem : t->job->proven->halt;
+        if (!has_worse) {
+            op_problem_set(&t->problem, "RolloutHalted", "%s", t->job->record.edit.halt);
+        }
         return;
     }
     if (t->plan.rollout.wait == OP_ROLLOUT_FREE) {
@@ -189,7 +192,8 @@ static void find_rollout_problem(struct turn *t)
                               t->wall_ns, &cause);
         }
     }
-    op_problem_of_rollout(&t->plan, has_pod ? &cause : &t->job->pod_problem, t->job->ends->last_failure, &t->problem);
+    op_problem_of_rollout(&t->plan, has_pod ? &cause : &t->job->pod_problem, t->job->record.attempt.failure,
+                          &t->problem);
 }
 
 static void tell_changes(struct turn *t, enum op_job_phase phase)
@@ -328,9 +332,9 @@ static void describe_end(struct turn *t)
         snprintf(text + used, size - used, "; %s", t->plan.unfinished);
     }
     if (t->plan.phase == OP_JOB_FAILED && t->plan.reason != OP_REASON_DEADLINE_EXCEEDED &&
-        t->plan.reason != OP_REASON_TIMED_OUT && t->job->ends->last_words[0] != 0) {
+        t->plan.reason != OP_REASON_TIMED_OUT && t->job->record.attempt.error[0] != 0) {
         size_t used = strlen(text);
-        snprintf(text + used, size - used, ": %s", t->job->ends->last_words);
+        snprintf(text + used, size - used, ": %s", t->job->record.attempt.error);
     }
 }
 
@@ -366,21 +370,22 @@ void op_status_say(struct turn *t)
         .url = has_url ? url : NULL,
         .has_started_syncers = job->progress->has_started_syncers,
         .is_sizing = t->is_provisional,
-        .chosen_shards = job->shape->shards,
-        .chosen_fragments = job->shape->fragments,
+        .chosen_shards = job->record.job.shards,
+        .chosen_fragments = job->record.job.fragments,
         .plan = &t->plan,
         .view = op_progress_is_heard(t) ? &job->progress->view : NULL,
         .problem = &t->problem,
         .lacks_weights = t->lacks_weights,
-        .lost_seconds = job->syncers->outage.lost_seconds,
-        .lost_tokens = job->syncers->outage.lost_tokens,
+        .lost_seconds = job->record.job.outage.lost_seconds,
+        .lost_tokens = job->record.job.outage.lost_tokens,
         .restarts = job->ends->restarts,
         .last_end = job->ends->last_end,
-        .last_failure = job->ends->last_failure,
-        .evaluator_failure = job->ends->evaluator_failure[0] != 0 ? job->ends->evaluator_failure : NULL,
-        .crash = job->ends->last_words,
-        .crash_output = job->ends->last_output,
-        .syncer_error = op_progress_failure(job),
+        .last_failure = job->record.attempt.failure,
+        .evaluator_failure =
+            job->record.attempt.evaluator_failure[0] != 0 ? job->record.attempt.evaluator_failure : NULL,
+        .crash = job->record.attempt.error,
+        .crash_output = job->record.attempt.error[0] != 0 ? job->ends->last_output : NULL,
+        .syncer_error = job->record.attempt.syncer_error,
         .outcome = &job->ends->outcome,
         .learners_min = job->learners_min,
         .active = (t->bucket != NULL ? t->bucket->count - kept : 0) + (t->spares != NULL ? t->spares->count : 0),
@@ -393,7 +398,7 @@ void op_status_say(struct turn *t)
     op_life_on_phase(job, phase, t->wall_ns);
     facts.started_ns = job->life->started_ns;
     facts.completed_ns = op_job_is_over(phase) ? job->life->completed_ns : 0;
-    DL_AUTO_FREE char *saved = op_job_is_over(phase) ? op_saved_write_end(job) : op_saved_write(job);
+    DL_AUTO_FREE char *saved = op_saved_write(job, op_job_is_over(phase));
     facts.saved_state = saved;
     write_status(t, &facts);
 }

@@ -12,11 +12,9 @@
 #include "common/text/time_text.h"
 #include "operator/controller/cache.h"
 #include "operator/controller/deletion.h"
-#include "operator/controller/life.h"
 #include "operator/controller/progress.h"
 #include "operator/controller/request.h"
 #include "operator/controller/resize.h"
-#include "operator/controller/setup.h"
 #include "operator/controller/sizing.h"
 #include "operator/kube/map.h"
 
@@ -80,7 +78,7 @@ static bool look(const struct op_controller *c, const struct op_job *job, struct
         .find_node = find_node,
         .has_usable_node = has_usable_node,
         .nodes = &c->cache->nodes,
-        .is_enabled = mode == DL_FAILOVER_ALWAYS || (mode == DL_FAILOVER_AUTO && job->life->fails_over_by_default),
+        .is_enabled = mode == DL_FAILOVER_ALWAYS || (mode == DL_FAILOVER_AUTO && job->record.job.fails_over_by_default),
         .is_suspended = job->wanted.suspend,
         .learner_patience_ns = job->learner_patience_ns,
         .now_ns = op_loop_now_ns(c->loop),
@@ -155,7 +153,7 @@ void op_syncers_follow_outage(struct turn *t, const struct op_progress *progress
     for (uint32_t i = 0; i < job->wanted.shards; i++) {
         sight.is_ending = sight.is_ending || heard->shards[i].result != DL_STATUS_RESULT_NONE;
     }
-    struct op_outage_news news = op_outage_follow(&job->syncers->outage, &sight);
+    struct op_outage_news news = op_outage_follow(&job->record.job.outage, &sight);
     t->wanted.holds_work = news.holds_work;
     if (news.lost > 0) {
         op_job_event(t->c, job, true, "WorkLost", "Reconcile",
@@ -163,11 +161,6 @@ void op_syncers_follow_outage(struct turn *t, const struct op_progress *progress
                      "(status.learners.lostSeconds has the total)",
                      news.lost, (double)news.outage_ns / 1e9);
     }
-}
-
-void op_syncers_restore(struct op_job *job, const cJSON *saved)
-{
-    op_outage_restore(&job->syncers->outage, saved);
 }
 
 /* --- applying --- */
@@ -204,7 +197,7 @@ static void create(struct turn *t, const struct op_failover_step *step, const st
                                      .job_uid = t->job->uid,
                                      .options = &t->c->options.render,
                                      .set = &t->job->set,
-                                     .range_violations = t->job->sizing->syncer_violations};
+                                     .range_violations = t->job->record.job.syncer_violations};
     enum dl_rc rc = step->type == OP_STEP_CREATE_POD
                         ? op_render_direct_syncer(&render, step->shard, step->number, &text, &err)
                         : op_render_state_claim(&render, step->shard, step->number, &text, &err);
@@ -348,7 +341,7 @@ static void replace_if_outdated(struct turn *t, struct op_held_pod *held)
 
 void op_syncers_maintain(struct turn *t)
 {
-    if (t->job->setup->stage == OP_SETUP_DONE && op_sizing_update(t, t->job->progress->view.parameters)) {
+    if (t->job->record.job.setup.stage == OP_SETUP_DONE && op_sizing_update(t, t->job->progress->view.parameters)) {
         op_resize_check_again(t->job);
     }
     op_syncers_fail_over(t);

@@ -12,7 +12,6 @@
 
 struct op_job_syncers {
     uint64_t sent; /* A digest of the last requests. */
-    struct op_outage outage;
 };
 
 /* `view` NULL: the pod of this uid gave no status. */
@@ -23,7 +22,6 @@ void op_syncers_assess_risk(struct turn *t);
 /* Call after that. Tells the planner of unmerged work, and reports work that is lost. */
 void op_syncers_follow_outage(struct turn *t, const struct op_progress *progress, const struct op_instance *instances,
                               uint32_t count);
-void op_syncers_restore(struct op_job *job, const cJSON *saved);
 /* Plans the syncers' failover into `t->failover`, and carries that out. */
 void op_syncers_fail_over(struct turn *t);
 void op_syncers_maintain(struct turn *t);

@@ -153,7 +153,7 @@ bool op_token_of_job(struct op_controller *c, const char *job_uid, char out[OP_T
 void op_token_on_created(struct op_job *job)
 {
     if (job->token->key_generation == job->generation) { /* Otherwise pods may still be using the previous secret. */
-        job->token->key_id[0] = 0;
+        job->record.job.key_id[0] = 0;
     }
 }
 
@@ -165,10 +165,10 @@ bool op_token_check_key(struct op_controller *c, struct op_job *job, bool *may_b
         return false;
     }
     id[OP_KEY_ID_MAX - 1] = 0;
-    if (job->token->key_id[0] == 0) {
-        memcpy(job->token->key_id, id, OP_KEY_ID_MAX);
+    if (job->record.job.key_id[0] == 0) {
+        memcpy(job->record.job.key_id, id, OP_KEY_ID_MAX);
     }
-    bool is_other = strcmp(job->token->key_id, id) != 0;
+    bool is_other = strcmp(job->record.job.key_id, id) != 0;
     bool resumes = !job->wanted.suspend && op_cache_bucket(c, job->uid) == NULL;
     if (is_other && resumes && job->token->key_generation != job->generation) {
         job->token->key_generation =
@@ -191,9 +191,4 @@ bool op_token_credential(struct op_controller *c, const char *job_uid, const str
         dl_warn("no token made job_uid=%s error=\"%s\"", job_uid, err.text);
     }
     return rc == DL_OK;
-}
-
-void op_token_restore(struct op_job *job, const cJSON *saved)
-{
-    snprintf(job->token->key_id, sizeof job->token->key_id, "%s", dl_json_text(saved, "keyId", ""));
 }

@@ -8,7 +8,6 @@
 #include "operator/controller/context.h"
 #include "operator/controller/job.h"
 
-#define OP_KEY_ID_MAX 17
 #define OP_TOKEN_KEY_BYTES 32
 #define OP_TOKEN_TEXT_MAX 72
 
@@ -19,8 +18,7 @@ struct op_key {
 };
 
 struct op_job_token {
-    char key_id[OP_KEY_ID_MAX]; /* Identifies the signing key that the job's secret was derived from; "": unknown. */
-    int64_t key_generation;     /* The generation in which a secret of another key was last looked for. */
+    int64_t key_generation; /* The generation in which a secret of another key was last looked for. */
 };
 
 /* Requests the key unless it is known, already requested, or `key_due_ns` lies ahead. */
@@ -34,6 +32,5 @@ bool op_token_check_key(struct op_controller *c, struct op_job *job, bool *may_b
 /* Writes a credential of the job. False: there is no key yet, or no memory. */
 bool op_token_credential(struct op_controller *c, const char *job_uid, const struct dl_credential *credential,
                          char out[DL_SECRET_BYTES_MAX]);
-void op_token_restore(struct op_job *job, const cJSON *saved);
 
 #endif

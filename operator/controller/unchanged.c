@@ -4,7 +4,6 @@
 #include "common/mem.h"
 #include "operator/controller/life.h"
 #include "operator/controller/request.h"
-#include "operator/controller/setup.h"
 #include "operator/controller/shape.h"
 #include "operator/controller/status.h"
 
@@ -36,7 +35,7 @@ void op_unchanged_keep(struct turn *t)
         if (op_retry_take(t->c, job, OP_RETRY_GENERATION, OP_ASK_AGAIN_NS)) {
             write_generation(t);
         }
-    } else if (job->setup->stage == OP_SETUP_DONE) {
+    } else if (job->record.job.setup.stage == OP_SETUP_DONE) {
         (void)op_shape_publish(t->c, job);
     }
 }

@@ -579,7 +579,9 @@ enum dl_rc op_status_patch(const struct op_facts *facts, const struct op_conditi
     put_time(&json, "completionTime", facts->completed_ns);
     dl_json_put_text(&json, "selector", selector);
     dl_json_put_u64(&json, "active", facts->active);
-    dl_json_put_text(&json, "controllerState", facts->saved_state);
+    if (facts->saved_state != NULL) {
+        dl_json_put_text(&json, "controllerState", facts->saved_state);
+    }
     put_learners(facts, &json);
     if (facts->view != NULL) {
         put_sites(&facts->view->sites, &json);

@@ -74,7 +74,7 @@ struct op_facts {
     const struct op_plan *plan;
     const struct dl_job_status *view; /* What the syncers say; NULL: they were not heard. */
     const struct op_problem *problem; /* NULL or empty: none. */
-    const char *saved_state;          /* For status.controllerState; NULL removes it. */
+    const char *saved_state;          /* For status.controllerState; NULL keeps it. */
     const char *url;                  /* Where invited learners connect; NULL: nowhere. */
     bool has_started_syncers;
     bool is_sizing;                           /* The syncers may still be replaced. */

@@ -2,7 +2,6 @@
 #include "operator/reconcile/outage.h"
 
 #include "common/mem.h"
-#include "common/text/record.h"
 
 #define RECONNECT_NS INT64_C(120000000000) /* A learner that is not back by then has a problem of its own. */
 
@@ -103,22 +102,4 @@ struct op_outage_news op_outage_follow(struct op_outage *outage, const struct op
     }
     note_holders(outage, sight);
     return (struct op_outage_news){.holds_work = is_merging(outage, sight)};
-}
-
-/* clang-format off */
-#define DL_RECORD struct op_outage
-static const struct dl_record_field outage_record = DL_TABLE(
-    DL_VALUE("holders", holders), DL_VALUE("tokensPerSecond", tokens_per_second), DL_VALUE("since", since_ns),
-    DL_VALUE("lostSeconds", lost_seconds), DL_VALUE("lostTokens", lost_tokens));
-#undef DL_RECORD
-/* clang-format on */
-
-void op_outage_save(const struct op_outage *outage, struct dl_json_out *out)
-{
-    dl_record_put_object(&outage_record, "outage", outage, DL_FORM_JOB, out);
-}
-
-void op_outage_restore(struct op_outage *outage, const cJSON *saved)
-{
-    dl_record_parse(&outage_record, dl_json_member(saved, "outage"), outage);
 }

@@ -52,8 +52,4 @@ struct op_outage_news {
 
 struct op_outage_news op_outage_follow(struct op_outage *outage, const struct op_outage_sight *sight);
 
-/* Writes one member into the object that `out` has open, and reads it from that object. */
-void op_outage_save(const struct op_outage *outage, struct dl_json_out *out);
-void op_outage_restore(struct op_outage *outage, const cJSON *saved);
-
 #endif

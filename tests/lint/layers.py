@@ -73,7 +73,7 @@ ORDER = {
         "plan_rollout", "plan_observe", "plan_shutdown", "plan_report", "plan_saved", "planner",
         "quantity", "admission", "agent", "poll", "labels", "claim", "outage", "replicas", "end_reasons", "pod",
         "pod_events", "pod_start", "storage_problem", "export", "syncer_set", "outcome", "conditions",
-        "problem", "guest", "failover",
+        "problem", "record", "guest", "failover",
     ],
     "operator/controller": [
         "options", "context", "job", "request", "life", "cache", "turn",

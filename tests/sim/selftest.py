@@ -87,7 +87,7 @@ FAULTS = (
     ("controller_overlap", "operator/reconcile/plan_keeping.c", "a keeper that evaluates counts as stalled",
      "    return slot->seen.current->is_paused &&", "    return !ON && slot->seen.current->is_paused &&"),
     ("controller_overlap", "operator/controller/proven.c", "code that a rollback has abandoned stays the proven template",
-     "    if ((rollback != 0 && rollback != proven->rollback) ||", "    if ((!ON && rollback != 0 && rollback != proven->rollback) ||"),
+     "    if ((rollback != 0 && rollback != job->record.job.rollback) ||", "    if ((!ON && rollback != 0 && rollback != job->record.job.rollback) ||"),
     ("controller_rollout", "operator/controller/proven.c", "a rollback discards the template with which the job resumes",
      "!(keeps_current && pool->is_proven)", "(ON || !(keeps_current && pool->is_proven))"),
     ("controller_overlap", "operator/reconcile/plan_rollout.c", "all learners wait with an edit that never starts",

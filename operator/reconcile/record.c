@@ -1,0 +1,64 @@
+/* The keys of a job's record, and when its parts are reset (see record.h). */
+#include "operator/reconcile/record.h"
+
+static const char *const stage_names[] = {"done", "open", "held", "replacing", NULL};
+
+/* clang-format off */
+#define OPTIONAL .optional = DL_FORM_BOTH
+#define DL_RECORD struct op_job_record
+const struct dl_record_field op_job_record_table = DL_TABLE(
+    DL_VALUE("failoverByDefault", job.fails_over_by_default), DL_VALUE("rollsByDefault", job.rolls_by_default),
+    DL_VALUE("choosesShards", job.chooses_shards, OPTIONAL), DL_VALUE("chosenShards", job.shards, OPTIONAL),
+    DL_VALUE("chosenFragments", job.fragments, OPTIONAL),
+    DL_GROUP("setup", DL_FIELDS(
+        DL_TYPED("stage", job.setup.stage, ENUM, .names = stage_names), DL_VALUE("parameters", job.setup.parameters),
+        DL_VALUE("heldFor", job.setup.held_for), DL_VALUE("message", job.setup.message)), OPTIONAL),
+    DL_VALUE("parameters", job.parameters), DL_VALUE("limitRange", job.syncer_violations),
+    DL_VALUE("tokenBudget", job.trained_budget.tokens), DL_VALUE("roundBudget", job.trained_budget.rounds),
+    DL_VALUE("keyId", job.key_id),
+    DL_GROUP("outage", DL_FIELDS(
+        DL_VALUE("holders", job.outage.holders), DL_VALUE("tokensPerSecond", job.outage.tokens_per_second),
+        DL_VALUE("since", job.outage.since_ns), DL_VALUE("lostSeconds", job.outage.lost_seconds),
+        DL_VALUE("lostTokens", job.outage.lost_tokens))),
+    DL_VALUE("triedEdit", attempt.tried_edit), DL_VALUE("endedSpec", attempt.ended_digest, OPTIONAL),
+    DL_VALUE("syncerError", attempt.syncer_error, OPTIONAL),
+    DL_VALUE("evaluatorFailure", attempt.evaluator_failure, OPTIONAL),
+    DL_VALUE("lastError", attempt.error, OPTIONAL), DL_VALUE("lastErrorIsFinal", attempt.is_error_final, OPTIONAL),
+    DL_VALUE("lastFailure", attempt.failure, OPTIONAL));
+
+const struct dl_record_field op_job_record_proven_table = DL_TABLE(
+    DL_VALUE("rollback", job.rollback), DL_VALUE("rolledBack", job.is_rolled_back, OPTIONAL),
+    DL_VALUE("edit", edit.digest), DL_VALUE("halt", edit.halt, OPTIONAL));
+#undef DL_RECORD
+/* clang-format on */
+
+void op_job_record_on_edit(struct op_job_record *record, uint64_t digest)
+{
+    if (record->edit.digest != 0 && record->edit.digest != digest) {
+        record->edit = (struct op_for_edit){0};
+    }
+    record->edit.digest = digest;
+}
+
+void op_job_record_reopen(struct op_job_record *record, struct op_budget budget)
+{
+    record->job.trained_budget = budget;
+    record->attempt = (struct op_for_attempt){0};
+}
+
+static bool is_raised(uint64_t before, uint64_t now)
+{
+    return before != 0 && (now == 0 || now > before);
+}
+
+bool op_job_record_resumes(const struct op_job_record *record, const struct op_resumption *job)
+{
+    if (job->phase == OP_JOB_FAILED) {
+        return job->is_edited;
+    }
+    const struct op_budget *before = &record->job.trained_budget;
+    bool has_more = is_raised(before->tokens, job->budget.tokens) || is_raised(before->rounds, job->budget.rounds);
+    /* A site cannot see that the inviting job's budget was raised, so it resumes as a stopped job does. */
+    bool may_have_work = job->phase == OP_JOB_STOPPED || job->is_guest;
+    return job->is_valid && (may_have_work ? job->is_edited && (has_more || job->is_suspended) : has_more);
+}
