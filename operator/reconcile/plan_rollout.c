@@ -192,7 +192,7 @@ static bool is_condemned(const struct op_planner *planner, const struct op_slot 
     if (current->is_edited) {
         return !current->has_proven_template && slot->trial.verdict > OP_VERDICT_GOOD;
     }
-    return planner->trials.halt.cause != OP_HALT_NONE && op_wanted_has_proven(planner->wanted, current->pool) &&
+    return planner->trials.stages[current->pool] == OP_POOL_HALTED &&
            (op_pool_awaits_trial(planner, current->pool) || !current->has_merged);
 }
 
@@ -349,7 +349,7 @@ static void stop_donor(struct op_planner *planner, const struct survey *survey, 
 static void drop_goals(struct op_planner *planner)
 {
     for (uint32_t pool = 0; pool < DL_SPEC_POOLS_MAX; pool++) {
-        if (!op_pool_awaits_trial(planner, pool) || planner->trials.halt.cause != OP_HALT_NONE) {
+        if (planner->trials.stages[pool] != OP_POOL_TRIAL) {
             planner->rollout.goals[pool] = 0;
         }
     }

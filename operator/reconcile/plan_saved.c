@@ -76,6 +76,7 @@ void op_planner_follow_pools(struct op_planner *planner, const struct op_wanted 
     memset(planner->size_records, 0, sizeof planner->size_records);
     memset(planner->rollout.goals, 0, sizeof planner->rollout.goals);
     planner->rollout.leaver = (struct op_leaver){0};
+    memset(planner->trials.stages, 0, sizeof planner->trials.stages);
     memset(planner->trials.has_passed, 0, sizeof planner->trials.has_passed);
     for (uint32_t from = 0; from < DL_SPEC_POOLS_MAX; from++) {
         uint32_t to = op_wanted_pool_index(wanted, before.pool_names[from]);

@@ -1,6 +1,8 @@
 /* Chooses the template of each start during a rollout, and judges the trials (see plan_trial.h). */
 #include "operator/reconcile/plan_trial.h"
 
+#include <assert.h>
+
 #include "common/mem.h"
 #include "operator/reconcile/plan_backoff.h"
 #include "operator/reconcile/plan_changes.h"
@@ -12,9 +14,47 @@
 #define CRASHES_OF_BROKEN_TEMPLATE 3
 #define STARTS_OF_BROKEN_TEMPLATE 2 /* The second start is on another node. */
 
+/* An edit puts every pool back to Stable, from where it moves on at once. */
+static const bool allowed[OP_POOL_STAGE_COUNT][OP_POOL_STAGE_COUNT] = {
+    [OP_POOL_STABLE] = {[OP_POOL_TRIAL] = true},
+    [OP_POOL_TRIAL] = {[OP_POOL_WAVES] = true, [OP_POOL_HALTED] = true, [OP_POOL_STABLE] = true},
+    [OP_POOL_WAVES] = {[OP_POOL_HALTED] = true, [OP_POOL_STABLE] = true},
+    [OP_POOL_HALTED] = {[OP_POOL_TRIAL] = true, [OP_POOL_STABLE] = true},
+};
+
+static void move(enum op_pool_stage *stage, enum op_pool_stage to)
+{
+    assert(to == *stage || allowed[*stage][to]);
+    *stage = to;
+}
+
+static void move_pools(struct op_planner *planner)
+{
+    struct op_trials *trials = &planner->trials;
+    bool is_halted = trials->halt.cause != OP_HALT_NONE, has_rollout = false;
+    for (uint32_t pool = 0; pool < DL_SPEC_POOLS_MAX; pool++) {
+        enum op_pool_stage *stage = &trials->stages[pool];
+        if (!op_wanted_has_proven(planner->wanted, pool)) {
+            move(stage, OP_POOL_STABLE);
+            continue;
+        }
+        if (*stage == OP_POOL_STABLE || (*stage == OP_POOL_HALTED && !is_halted)) {
+            move(stage, OP_POOL_TRIAL);
+        }
+        move(stage, is_halted ? OP_POOL_HALTED : trials->has_passed[pool] ? OP_POOL_WAVES : OP_POOL_TRIAL);
+        has_rollout = true;
+    }
+    trials->halt = has_rollout || !planner->wanted->rolls ? trials->halt : (struct op_halt){0};
+}
+
+static enum op_pool_stage stage_of(const struct op_planner *planner, const struct op_slot *slot)
+{
+    return slot->kind == OP_LEARNER ? planner->trials.stages[slot->life.pool] : OP_POOL_STABLE;
+}
+
 bool op_pool_awaits_trial(const struct op_planner *planner, uint32_t pool)
 {
-    return op_wanted_has_proven(planner->wanted, pool) && !planner->trials.has_passed[pool];
+    return planner->trials.stages[pool] != OP_POOL_STABLE && !planner->trials.has_passed[pool];
 }
 
 bool op_slot_is_trial(const struct op_planner *planner, const struct op_slot *slot)
@@ -67,6 +107,7 @@ bool op_trial_follow_spec(struct op_planner *planner)
         trials->halt = (struct op_halt){0};
     }
     trials->acceptance = wanted->acceptance;
+    move_pools(planner);
     return is_accepted;
 }
 
@@ -76,11 +117,10 @@ static bool may_try(const struct op_planner *planner, const struct op_slot *slot
 {
     const struct op_trials *trials = &planner->trials;
     const struct op_slot_trial *own = &slot->trial;
-    if (trials->halt.cause != OP_HALT_NONE) {
-        return false;
+    if (stage_of(planner, slot) != OP_POOL_TRIAL) {
+        return stage_of(planner, slot) == OP_POOL_WAVES;
     }
-    if (own->is_updated || own->is_exempt || own->is_banned || trials->starts_all ||
-        trials->has_passed[slot->life.pool]) {
+    if (own->is_updated || own->is_exempt || own->is_banned || trials->starts_all) {
         return true;
     }
     uint32_t in_job = 0, in_pool = 0;
@@ -94,7 +134,7 @@ static bool may_try(const struct op_planner *planner, const struct op_slot *slot
 
 bool op_trial_choose(struct op_planner *planner, struct op_slot *slot)
 {
-    bool has_choice = slot->kind == OP_LEARNER && op_wanted_has_proven(planner->wanted, slot->life.pool);
+    bool has_choice = stage_of(planner, slot) != OP_POOL_STABLE;
     bool is_updated = !has_choice || may_try(planner, slot);
     if (has_choice && is_updated && !slot->trial.is_updated) {
         start_over(planner, slot);
@@ -234,6 +274,7 @@ static void halt(struct op_planner *planner, struct op_halt why)
     struct op_trials *trials = &planner->trials;
     if (trials->halt.cause == OP_HALT_NONE) {
         trials->halt = why;
+        move_pools(planner);
         trials->starts_all = false;
         trials->reserved_until_ns = 0;
         op_planner_forgive_nodes(planner); /* The template's crashes were held against them. */
@@ -255,7 +296,7 @@ static void judge_training(struct op_planner *planner, struct op_slot *slot)
         standard.earlier = planner->trials.earlier;
     }
     own->verdict = op_evidence_judge(&own->evidence, &standard);
-    if (!op_slot_is_trial(planner, slot) || planner->trials.halt.cause != OP_HALT_NONE) {
+    if (!op_slot_is_trial(planner, slot) || stage_of(planner, slot) != OP_POOL_TRIAL) {
         return;
     }
     if (own->verdict > OP_VERDICT_GOOD) {
@@ -266,6 +307,7 @@ static void judge_training(struct op_planner *planner, struct op_slot *slot)
                               .others_loss = (standard.others.is_known ? standard.others : standard.earlier).typical});
     } else if (own->verdict == OP_VERDICT_GOOD && slot->backoff.crashes == 0) {
         planner->trials.has_passed[slot->life.pool] = true;
+        move_pools(planner);
     } else {
         own->verdict = OP_VERDICT_OPEN; /* After a crash it must first train for as long as that counts. */
     }
@@ -274,10 +316,10 @@ static void judge_training(struct op_planner *planner, struct op_slot *slot)
 static void judge_failures(struct op_planner *planner, struct op_slot *slot)
 {
     struct op_slot_trial *own = &slot->trial;
-    bool is_halted = planner->trials.halt.cause != OP_HALT_NONE;
+    bool is_halted = stage_of(planner, slot) == OP_POOL_HALTED;
     bool has_failed =
         op_slot_is(slot, OP_SLOT_GIVEN_UP) || own->is_rejected || own->start_errors >= STARTS_OF_BROKEN_TEMPLATE;
-    if (!op_slot_is_kept(slot) || !op_wanted_has_proven(planner->wanted, slot->life.pool) ||
+    if (!op_slot_is_kept(slot) || stage_of(planner, slot) == OP_POOL_STABLE ||
         (is_refused(slot) && planner->wanted->is_guest)) {
         return;
     }
@@ -307,11 +349,6 @@ void op_planner_judge_trials(struct op_planner *planner)
         judge_training(planner, &planner->learners[i]);
         judge_failures(planner, &planner->learners[i]);
     }
-    bool has_proven = false;
-    for (uint32_t pool = 0; pool < planner->wanted->pool_count; pool++) {
-        has_proven = has_proven || op_wanted_has_proven(planner->wanted, pool);
-    }
-    planner->trials.halt = has_proven ? planner->trials.halt : (struct op_halt){0};
     planner->plan->rollout.halt = planner->trials.halt;
 }
 
@@ -344,9 +381,9 @@ void op_planner_prove_pools(struct op_planner *planner)
         return;
     }
     for (uint32_t i = 0; i < wanted->pool_count; i++) {
-        bool is_proven = op_wanted_has_proven(wanted, i)
-                             ? planner->trials.has_passed[i] && !pools[i].has_outdated && !pools[i].has_failures
-                             : pools[i].has_merged && !has_outdated;
+        bool is_proven = op_wanted_has_proven(wanted, i) ? planner->trials.stages[i] == OP_POOL_WAVES &&
+                                                               !pools[i].has_outdated && !pools[i].has_failures
+                                                         : pools[i].has_merged && !has_outdated;
         planner->plan->pools[i].is_newly_proven = is_proven && !wanted->pools[i].is_proven;
         has_new_proof = has_new_proof || planner->plan->pools[i].is_newly_proven;
         has_proof = has_proof || wanted->pools[i].is_proven;
