@@ -87,7 +87,8 @@ static void name_log(char *out, size_t size)
 static bool prepare_folder(struct recorder *recorder)
 {
     static const char *const subfolders[] = {"logs", "results", "signs", "diloco_agent"};
-    static const char *const signs[] = {"ready", "signs/partial", "signs/wanted", "signs/main", "signs/current"};
+    static const char *const signs[] = {"ready",      "signs/partial", "signs/wanted",
+                                        "signs/main", "signs/current", "signs/notice"};
     const char *parent = getenv("TMPDIR"), *uid = getenv(DL_ENV_UID);
     bool is_usable = parent != NULL && parent[0] == '/' && access(parent, W_OK) == 0;
     snprintf(recorder->folder, sizeof recorder->folder, "%s/diloco-%s", is_usable ? parent : "/tmp",
@@ -173,6 +174,9 @@ static void take_signals(struct recorder *recorder)
 {
     struct signalfd_siginfo signal;
     while (read(recorder->watched[SIGNALS].fd, &signal, sizeof signal) == (ssize_t)sizeof signal) {
+        if (signal.ssi_signo == SIGTERM) {
+            write_file(recorder->files, "signs/notice", "");
+        }
         if (signal.ssi_signo != SIGCHLD && recorder->child > 0) {
             kill(recorder->child, (int)signal.ssi_signo);
         }

@@ -96,6 +96,18 @@ enum dl_rc sy_artifact_move(const char *from, const char *to, struct dl_err *err
     return rc;
 }
 
+/* Nothing is lost with a link to another result, to nothing, or to the log of the service that W&B starts. */
+static bool is_harmless_link(const char *root, const FTSENT *entry)
+{
+    char folder[PATH_MAX], target[PATH_MAX];
+    if (entry->fts_info != FTS_SL || realpath(root, folder) == NULL) {
+        return false;
+    }
+    size_t length = strlen(folder);
+    return realpath(entry->fts_path, target) == NULL || strcmp(entry->fts_name, "debug-core.log") == 0 ||
+           (strncmp(target, folder, length) == 0 && (target[length] == '/' || target[length] == 0));
+}
+
 void sy_artifacts_walk(const char *root, enum sy_area area, sy_artifact_visitor *visit, void *context)
 {
     char name[PATH_MAX];
@@ -111,14 +123,15 @@ void sy_artifacts_walk(const char *root, enum sy_area area, sy_artifact_visitor 
         enum sy_area found;
         bool has_failed = entry->fts_info == FTS_DNR || entry->fts_info == FTS_ERR || entry->fts_info == FTS_NS;
         if (has_failed ? entry->fts_errno == ENOENT
-                       : entry->fts_info == FTS_D || entry->fts_info == FTS_DP || entry->fts_level == 0) {
+                       : entry->fts_info == FTS_D || entry->fts_info == FTS_DP || entry->fts_level == 0 ||
+                             is_harmless_link(root, entry)) {
             continue;
         }
         snprintf(name, sizeof name, "%s%s", sy_area_names[area], entry->fts_path + strlen(root));
         enum dl_rc rc =
             has_failed ? dl_err_errno(&problem, DL_EIO, entry->fts_errno, "reading it")
             : entry->fts_info != FTS_F
-                ? dl_err_set(&problem, DL_EINVAL, "it is a link or a special file: copy its content instead")
+                ? dl_err_set(&problem, DL_EINVAL, "it is a link out of the folder, or a special file: copy its content")
                 : sy_artifact_area(name, &found, &problem);
         visit(context, name, rc == DL_OK ? entry->fts_statp : NULL, &problem);
     }

@@ -32,7 +32,7 @@ struct sy_entry {
     uint64_t version;            /* Identifies the file on this volume (sy_artifact_version). */
     char hash[SY_HASH_TEXT_MAX]; /* SHA-256 */
     char writer[SY_WRITER_MAX];
-    char reason[SY_REASON_MAX]; /* Why it was refused or set aside. */
+    char reason[SY_REASON_MAX]; /* Why it was refused or set aside, or why a result may be incomplete. */
     char name[SY_ARTIFACT_NAME_MAX];
     uint64_t serial; /* The change of the index that made it. Not in the text. */
 };

@@ -123,6 +123,8 @@ bool sy_entry_describe(const struct sy_index *index, const struct sy_entry *entr
     } else if (sy_area_of(entry->name) == SY_AREA_REPLACED) {
         snprintf(out, size, "%s was set aside: %s", entry->name,
                  entry->reason[0] != 0 ? entry->reason : "a pod overwrote it without having seen it");
+    } else if (entry->reason[0] != 0) {
+        snprintf(out, size, "%s may be incomplete: %s", entry->name, entry->reason);
     } else if (strstr(entry->name, DL_ARTIFACTS_REFUSALS) != NULL && sy_area_of(entry->name) == SY_AREA_CRASHES) {
         snprintf(out, size, "some results were not stored: see %s", entry->name);
     } else {
@@ -136,7 +138,7 @@ uint64_t sy_index_digest(const struct sy_index *index)
     uint64_t digest = 0;
     for (uint32_t i = 0; i < index->count; i++) {
         const struct sy_entry *entry = &index->entries[i];
-        const int64_t facts[] = {entry->kind, entry->is_gone, entry->stored_ns};
+        const int64_t facts[] = {entry->kind, entry->is_gone, entry->stored_ns, entry->reason[0]};
         digest += dl_hash64(entry->name, strlen(entry->name), dl_hash64(facts, sizeof facts, 0));
     }
     return digest;

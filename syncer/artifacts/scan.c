@@ -1,5 +1,6 @@
 /* Makes an index agree with the files of its folder, and copies files that a script may be writing (see folder.h). */
 #include <errno.h>
+#include <fnmatch.h>
 #include <openssl/evp.h>
 #include <signal.h>
 #include <string.h>
@@ -12,8 +13,7 @@
 
 #define BLOCK_BYTES 65536
 #define COPY_TRIES 3
-#define OPEN_STILL_NS (30 * DL_NS_PER_SECOND) /* A file that is open for writing is whole after so long at rest. */
-#define CHANGING "it keeps changing: write it under another name, and rename it"
+#define OPEN "it was open for writing"
 
 enum dl_rc sy_file_hash(int fd, uint64_t size, int copy, char out[SY_HASH_TEXT_MAX], struct dl_err *err)
 {
@@ -26,7 +26,7 @@ enum dl_rc sy_file_hash(int fd, uint64_t size, int copy, char out[SY_HASH_TEXT_M
         size_t count = DL_MIN(size - offset, sizeof bytes);
         ssize_t got = dl_read_all(fd, bytes, count, (off_t)offset);
         if (got != (ssize_t)count) {
-            rc = got < 0 ? dl_err_errno(err, DL_EIO, errno, "reading it") : dl_err_set(err, DL_ECONFLICT, CHANGING);
+            rc = got < 0 ? dl_err_errno(err, DL_EIO, errno, "reading it") : dl_err_set(err, DL_ECONFLICT, SY_CHANGING);
         } else if (copy >= 0 && dl_write_all(copy, bytes, count, (off_t)offset) < 0) {
             rc = dl_err_errno(err, dl_file_rc(errno), errno, "writing its copy");
         } else {
@@ -66,6 +66,30 @@ static bool is_open_for_writing(int fd)
     return false;
 }
 
+/* SQLite recovers from a copy of a database with its journal. Its header shows a file that is cut short. */
+static bool is_database(int fd, const char *name)
+{
+    unsigned char head[32];
+    return fnmatch("*-@(wal|shm|journal)", name, FNM_EXTMATCH) == 0 ||
+           (dl_read_all(fd, head, sizeof head, 0) == sizeof head && memcmp(head, "SQLite format 3", 16) == 0 &&
+            lseek(fd, 0, SEEK_END) >= (off_t)(head[16] << 8) * (head[29] << 16 | head[30] << 8 | head[31]));
+}
+
+enum dl_rc sy_file_check_unfinished(const char *path, const struct sy_entry *known, struct dl_err *err)
+{
+    DL_AUTO_FD int fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK);
+    return known == NULL || strcmp(known->reason, OPEN) == 0 || is_database(fd, known->name) || begins_with(fd, known)
+               ? DL_OK
+               : dl_err_set(err, DL_ECONFLICT, SY_CHANGING);
+}
+
+/* Closing a file changes nothing that stat shows. */
+static bool is_current(const struct sy_folder *folder, const struct sy_entry *known, const struct stat *file)
+{
+    return known != NULL && known->version == sy_artifact_version(file) &&
+           !(folder->is_live && strcmp(known->reason, OPEN) == 0);
+}
+
 static int64_t modified_ns(const struct stat *file)
 {
     return DL_MAX(file->st_mtim.tv_sec * DL_NS_PER_SECOND + file->st_mtim.tv_nsec, 1);
@@ -82,28 +106,29 @@ enum dl_rc sy_folder_observe(struct sy_folder *folder, const char *name, struct 
     }
     struct sy_entry found = {
         .size = (uint64_t)before.st_size, .version = sy_artifact_version(&before), .writer = SY_WRITER_SCAN};
-    if (known != NULL && known->version == found.version) {
+    if (is_current(folder, known, &before)) {
         return DL_OK;
     }
-    /* A save in progress must not replace a whole one. A log that only grows may be taken at any length. */
-    if (folder->is_live && known != NULL && folder->now_ns - modified_ns(&before) < OPEN_STILL_NS &&
-        is_open_for_writing(fd) && !begins_with(fd, known)) {
-        return dl_err_set(err, DL_ECONFLICT, CHANGING);
-    }
-    enum dl_rc rc = sy_file_hash(fd, found.size, -1, found.hash, err);
+    bool is_open = folder->is_live && (is_open_for_writing(fd) || lseek(fd, 0, SEEK_END) != before.st_size);
+    enum dl_rc rc = is_open ? sy_file_check_unfinished(path, known, err) : DL_OK;
+    rc = rc == DL_OK ? sy_file_hash(fd, found.size, -1, found.hash, err) : rc;
     if (rc != DL_OK) {
         return rc;
     }
     if ((fstat(fd, &after) != 0 || sy_artifact_version(&after) != found.version) && !begins_with(fd, &found)) {
-        return dl_err_set(err, DL_ECONFLICT, CHANGING);
+        return dl_err_set(err, DL_ECONFLICT, SY_CHANGING);
     }
     if (known != NULL && strcmp(known->hash, found.hash) == 0) { /* It has been copied or touched. */
         struct sy_entry same = *known;
         same.version = found.version;
+        if (folder->is_live && !is_open && strcmp(same.writer, SY_WRITER_SCAN) == 0 && strcmp(same.reason, OPEN) == 0) {
+            same.reason[0] = 0;
+        }
         sy_index_put(&folder->index, &same);
         return DL_OK;
     }
     snprintf(found.name, sizeof found.name, "%s", name);
+    snprintf(found.reason, sizeof found.reason, "%s", is_open ? OPEN : "");
     found.written_ns = DL_MIN(modified_ns(&before), folder->now_ns);
     found.stored_ns = sy_index_next_time(&folder->index, name, found.written_ns);
     found.born_ns = known != NULL ? known->born_ns : found.stored_ns;
@@ -141,7 +166,7 @@ static void visit(void *context, const char *name, const struct stat *file, cons
         rc = dl_err_set(&err, problem->rc, "%s", problem->text);
     } else if (++scan->files > SY_INDEX_FILES_MAX && known == NULL) {
         rc = dl_err_set(&err, DL_EFULL, "the folder has over %d files: put them into an archive", SY_INDEX_FILES_MAX);
-    } else if (known == NULL || known->version != sy_artifact_version(file)) {
+    } else if (!is_current(scan->folder, known, file)) {
         rc = sy_folder_observe(scan->folder, name, &err);
     }
     if (rc != DL_OK && rc != DL_ENOTFOUND) {
@@ -221,7 +246,7 @@ static enum dl_rc copy_once(const char *from, const char *to, const struct sy_en
     }
     enum dl_rc rc = sy_file_hash(source, entry->size, target, hash, err);
     futimens(target, (const struct timespec[]){file.st_atim, file.st_mtim});
-    return rc == DL_OK && strcmp(hash, entry->hash) != 0 ? dl_err_set(err, DL_ECONFLICT, CHANGING) : rc;
+    return rc == DL_OK && strcmp(hash, entry->hash) != 0 ? dl_err_set(err, DL_ECONFLICT, SY_CHANGING) : rc;
 }
 
 enum dl_rc sy_folder_copy(struct sy_folder *folder, const char *name, const char *to, struct sy_entry *out,

@@ -13,26 +13,23 @@
 #include "common/text/quantity.h"
 
 #define BLOCK_BYTES 16384
+#define ANY_LINK "it is a link or a special file: copy its content instead" /* 0.5.0 said so of harmless ones too. */
 #define ENTRIES_MAX (16 * DL_ARTIFACTS_FILES_MAX) /* Beyond these, pods cannot add entries without a file. */
 
 enum dl_rc sy_artifact_request_parse(const char *verb, sy_artifact_argument *get, void *context,
                                      struct sy_artifact_request *out, struct dl_err *err)
 {
-    static const char *const verbs[] = {"list", "read", "write", "remove", "index", "recall", "report"};
+    static const char *const verbs[] = {"list", "read", "write", "remove", "index", "recall", "report", "commit"};
     const struct {
         const char *key;
         uint64_t *value, most;
-    } numbers[] = {{"version=", &out->version, UINT64_MAX},
-                   {"upload=", &out->upload, UINT64_MAX},
-                   {"offset=", &out->offset, INT64_MAX},
-                   {"size=", &out->size, INT64_MAX},
-                   {"session=", &out->session, UINT64_MAX},
-                   {"keep=", &out->keep, INT64_MAX},
-                   {"held=", &out->held_ns, INT64_MAX / 4 * 3},
-                   {"age=", &out->age_ns, INT64_MAX},
-                   {"freed=", &out->freed_bytes, INT64_MAX},
-                   {"files=", &out->freed_files, INT64_MAX},
-                   {"clears=", &out->clears, 1}};
+    } numbers[] = {{"version=", &out->version, UINT64_MAX},     {"upload=", &out->upload, UINT64_MAX},
+                   {"offset=", &out->offset, INT64_MAX},        {"size=", &out->size, INT64_MAX},
+                   {"session=", &out->session, UINT64_MAX},     {"keep=", &out->keep, INT64_MAX},
+                   {"held=", &out->held_ns, INT64_MAX / 4 * 3}, {"age=", &out->age_ns, INT64_MAX},
+                   {"freed=", &out->freed_bytes, INT64_MAX},    {"files=", &out->freed_files, INT64_MAX},
+                   {"batch=", &out->batch, UINT64_MAX},         {"added=", &out->added_bytes, INT64_MAX},
+                   {"more=", &out->added_files, INT64_MAX},     {"clears=", &out->clears, 1}};
     char text[2 * SY_ARTIFACT_NAME_MAX - 1];
     size_t length = 0, known = 0;
     while (known < DL_COUNT_OF(verbs) && strcmp(verb, verbs[known]) != 0) {
@@ -65,6 +62,7 @@ void sy_artifacts_start(struct sy_folder *folder, const char *path, int64_t now_
     sy_folder_init(folder, path);
     if (dl_make_folders(path, 0755) == 0 && sy_folder_lock(folder, now_ns, &ignored) == DL_OK) {
         sy_folder_scan(folder);
+        (void)!sy_artifacts_finish_commit(folder, &ignored);
         (void)!sy_folder_save(folder, &ignored);
     }
     sy_folder_unlock(folder);
@@ -135,15 +133,6 @@ static enum dl_rc take_entries(struct sy_folder *folder, const struct sy_artifac
     return rc;
 }
 
-static enum dl_rc remove_file(struct sy_folder *folder, const struct sy_artifact_request *request, struct dl_err *err)
-{
-    const struct sy_entry *known = sy_index_find(&folder->index, SY_ENTRY_FILE, request->name);
-    const struct sy_entry *lost = sy_index_find(&folder->index, SY_ENTRY_LOST, request->name);
-    bool has_seen = lost != NULL && request->session != 0 ? lost->stored_ns <= (int64_t)request->held_ns
-                                                          : known != NULL && known->version == request->version;
-    return has_seen ? sy_folder_remove(folder, known != NULL ? *known : *lost, 0, err) : DL_OK;
-}
-
 static enum dl_rc carry_out(struct sy_folder *folder, enum sy_area area, const struct sy_artifact_request *request,
                             struct dl_buf *response, struct dl_err *err)
 {
@@ -157,10 +146,11 @@ static enum dl_rc carry_out(struct sy_folder *folder, enum sy_area area, const s
                           : dl_err_set(err, DL_EGONE, "the file was replaced or removed");
     case SY_ARTIFACT_WRITE: return sy_artifacts_write(folder, area, request, response, err);
     case SY_ARTIFACT_REMOVE:
-        return area != SY_AREA_TRAINING ? remove_file(folder, request, err)
+        return area != SY_AREA_TRAINING ? sy_artifacts_remove(folder, request, "", err)
                : is_current             ? sy_artifact_remove(folder->path, path, err)
                                         : DL_OK;
     case SY_ARTIFACT_INDEX: send_index(folder, request, response); break;
+    case SY_ARTIFACT_COMMIT: return sy_artifacts_commit(folder, request, err);
     case SY_ARTIFACT_RECALL:
     case SY_ARTIFACT_REPORT: return take_entries(folder, request, err);
     }
@@ -198,6 +188,12 @@ enum dl_rc sy_artifacts_execute(struct sy_folder *folder, const struct sy_artifa
         rc = dl_err_set(err, DL_EGONE, "the syncer has restarted or restored its results");
     }
     rc = rc == DL_OK ? carry_out(folder, area, request, response, err) : rc;
+    if (rc == DL_EFULL && request->session == 0 && area == SY_AREA_RESULTS && folder->index.count < ENTRIES_MAX) {
+        struct sy_entry refusal = {0}; /* Pods of 0.4.0 send no reports. */
+        memcpy(refusal.name, request->name, sizeof refusal.name);
+        sy_artifact_printable(err->text, refusal.reason, sizeof refusal.reason);
+        sy_index_refuse(&folder->index, &refusal, request->now_ns);
+    }
     /* A full volume must not keep pods from reading. */
     bool only_reads =
         request->verb == SY_ARTIFACT_LIST || request->verb == SY_ARTIFACT_READ || request->verb == SY_ARTIFACT_INDEX;
@@ -215,7 +211,7 @@ void sy_artifacts_problem(const struct sy_index *index, char *out, size_t size)
     uint32_t count = 0;
     for (uint32_t i = 0; i < index->count; i++) {
         const struct sy_entry *entry = &index->entries[i];
-        if (!entry->is_gone &&
+        if (!entry->is_gone && strcmp(entry->reason, ANY_LINK) != 0 &&
             (entry->kind == SY_ENTRY_LOST || (entry->kind == SY_ENTRY_REFUSED && entry->size == 0))) {
             newest = newest == NULL || entry->serial > newest->serial ? entry : newest;
             count++;

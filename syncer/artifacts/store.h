@@ -18,6 +18,7 @@ enum sy_artifact_verb {
     SY_ARTIFACT_INDEX,  /* Returns "SESSION SERIAL IS_WHOLE", and the entries that changed after the serial `offset`. */
     SY_ARTIFACT_RECALL, /* Takes entries that a pod knows from an earlier session. */
     SY_ARTIFACT_REPORT, /* Takes entries of a pod's refusals. */
+    SY_ARTIFACT_COMMIT, /* Takes entries for a batch's files and for deletions, and carries out all or none. */
 };
 
 struct sy_artifact_request {
@@ -33,6 +34,8 @@ struct sy_artifact_request {
     uint64_t age_ns;                   /* How long ago the script wrote it. */
     uint64_t freed_bytes, freed_files; /* What the pod will remove once this is stored. */
     uint64_t clears;                   /* 1: the files in the way of this name are among them. */
+    uint64_t batch;                    /* The file waits for this batch's commit; 0: its last chunk commits it. */
+    uint64_t added_bytes, added_files; /* What the batch adds before this file. */
     char hash[SY_HASH_TEXT_MAX], writer[SY_WRITER_MAX];
     /* From the syncer. */
     uint64_t reserve; /* Free bytes that the volume must keep for the weights. */
@@ -66,5 +69,12 @@ void sy_artifacts_sweep(const char *folder);
 DL_MUST_CHECK enum dl_rc sy_artifacts_write(struct sy_folder *folder, enum sy_area area,
                                             const struct sy_artifact_request *request, struct dl_buf *response,
                                             struct dl_err *err);
+/* Carries out SY_ARTIFACT_REMOVE for an indexed file. With a `reason`, the file is set aside. */
+DL_MUST_CHECK enum dl_rc sy_artifacts_remove(struct sy_folder *folder, const struct sy_artifact_request *request,
+                                             const char *reason, struct dl_err *err);
+DL_MUST_CHECK enum dl_rc sy_artifacts_commit(struct sy_folder *folder, const struct sy_artifact_request *request,
+                                             struct dl_err *err);
+/* Completes the commit that a crash has interrupted, if there is one. */
+DL_MUST_CHECK enum dl_rc sy_artifacts_finish_commit(struct sy_folder *folder, struct dl_err *err);
 
 #endif

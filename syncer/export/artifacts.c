@@ -18,6 +18,7 @@
 
 #define RUN_FILE DL_ARTIFACTS_FOLDER "/" DL_ARTIFACTS_RUN_FILE
 #define PARTIAL_FILE ".partial"
+#define PASSES_MAX 4 /* Each copies what has changed during the one before, so that the export shows one instant. */
 
 static enum dl_rc move_aside(const char *out, uint64_t run, struct dl_err *err)
 {
@@ -62,6 +63,12 @@ static bool is_intact(const struct sy_folder *export, const struct sy_entry *ent
            sy_file_hash(fd, entry->size, -1, hash, NULL) == DL_OK && strcmp(hash, entry->hash) == 0;
 }
 
+static bool is_changing(const struct sy_index *source, const char *name)
+{
+    const struct sy_entry *refusal = sy_index_find(source, SY_ENTRY_REFUSED, name);
+    return refusal != NULL && strcmp(refusal->reason, SY_CHANGING) == 0;
+}
+
 /* An earlier copy of a result that the job lacks stays, since it may be the only one. */
 static void remove_stale(const struct sy_index *source, struct sy_folder *export, FILE *warnings)
 {
@@ -69,16 +76,20 @@ static void remove_stale(const struct sy_index *source, struct sy_folder *export
         struct sy_entry entry = export->index.entries[i];
         struct dl_err err;
         if (!sy_entry_is_file(&entry) || sy_index_find(source, SY_ENTRY_FILE, entry.name) != NULL ||
-            sy_index_find(source, SY_ENTRY_LOST, entry.name) != NULL) {
+            sy_index_find(source, SY_ENTRY_LOST, entry.name) != NULL || is_changing(source, entry.name)) {
             continue;
         }
+        enum dl_rc rc = DL_OK;
         if (!is_intact(export, &entry)) { /* It is the user's now. */
             entry.is_gone = true;
             sy_index_put(&export->index, &entry);
         } else if (sy_index_slot(source, SY_ENTRY_FILE, entry.name) == NULL && source->gone < DL_ARTIFACTS_FILES_MAX &&
                    sy_area_of(entry.name) == SY_AREA_RESULTS && strcmp(entry.writer, SY_WRITER_SCAN) != 0) {
-            fprintf(warnings, "warning: %s is from an earlier export: the job has lost it\n", entry.name);
-        } else if (sy_folder_remove(export, entry, 0, &err) != DL_OK) {
+            rc = dl_err_set(&err, DL_EGONE, "the job has lost it");
+        } else {
+            rc = sy_folder_remove(export, entry, 0, &err);
+        }
+        if (rc != DL_OK && warnings != NULL) {
             fprintf(warnings, "warning: %s is from an earlier export: %s\n", entry.name, err.text);
         }
     }
@@ -91,11 +102,16 @@ static enum dl_rc copy_file(struct sy_folder *source, struct sy_folder *export, 
     const struct sy_entry *earlier = sy_index_find(&export->index, SY_ENTRY_FILE, entry.name);
     if (earlier != NULL && strcmp(earlier->hash, entry.hash) == 0 && is_intact(export, earlier)) {
         entry.version = earlier->version;
+        entry.reason[0] = earlier->reason[0] != 0 ? entry.reason[0] : 0;
         sy_index_put(&export->index, &entry);
         return DL_OK;
     }
     memcpy(name, entry.name, sizeof name);
     enum dl_rc rc = sy_folder_copy(source, name, dl_path_join(export->path, PARTIAL_FILE, partial), &entry, err);
+    if (rc == DL_OK && entry.reason[0] != 0 &&
+        strcmp(entry.writer, SY_WRITER_SCAN) == 0) { /* A pod checks this itself. */
+        rc = sy_file_check_unfinished(partial, earlier, err);
+    }
     rc = rc == DL_OK ? sy_folder_place(export, partial, entry, true, err) : rc;
     unlink(partial);
     return rc;
@@ -137,19 +153,47 @@ static void name_leftovers(const struct sy_folder *export, FILE *warnings)
     }
 }
 
-static enum dl_rc reconcile(struct sy_folder *source, struct sy_folder *export, FILE *warnings, struct dl_err *err)
+static void copy_files(struct sy_folder *source, struct sy_folder *export)
 {
-    remove_stale(&source->index, export, warnings);
+    remove_stale(&source->index, export, NULL);
     for (uint32_t i = 0; i < source->index.count; i++) {
         struct sy_entry entry = source->index.entries[i];
         struct dl_err failure;
         if (sy_entry_is_file(&entry) && copy_file(source, export, entry, &failure) != DL_OK &&
             sy_index_find(&source->index, SY_ENTRY_REFUSED, entry.name) == NULL) {
             entry.size = 0;
+            snprintf(entry.writer, sizeof entry.writer, SY_WRITER_SCAN);
             sy_artifact_printable(failure.text, entry.reason, sizeof entry.reason);
             sy_index_refuse(&source->index, &entry, source->now_ns);
         }
     }
+}
+
+/* A running syncer goes on storing afterwards. */
+static enum dl_rc scan(struct sy_folder *source, struct dl_err *err)
+{
+    enum dl_rc rc = sy_folder_lock(source, dl_wall_ns(), err);
+    if (rc == DL_OK) {
+        sy_folder_scan(source);
+    }
+    sy_folder_unlock(source);
+    return rc == DL_OK && source->index.failed ? dl_err_set(err, DL_ENOMEM, "no memory") : rc;
+}
+
+static enum dl_rc reconcile(struct sy_folder *source, struct sy_folder *export, FILE *warnings, struct dl_err *err)
+{
+    for (int pass = 1;; pass++) {
+        uint64_t digest = sy_index_digest(&source->index);
+        copy_files(source, export);
+        enum dl_rc rc = pass < PASSES_MAX ? scan(source, err) : DL_OK;
+        if (rc != DL_OK) {
+            return rc;
+        }
+        if (pass == PASSES_MAX || digest == sy_index_digest(&source->index)) {
+            break;
+        }
+    }
+    remove_stale(&source->index, export, warnings);
     copy_problems(&source->index, &export->index);
     sy_artifacts_warn(&export->index, 0, warnings);
     name_leftovers(export, warnings);
@@ -164,13 +208,8 @@ void sy_export_artifacts(const char *from, const char *out, uint64_t run, FILE *
     SY_AUTO_FOLDER source;
     SY_AUTO_FOLDER export = {.lock = -1};
     sy_folder_init(&source, dl_path_join(from, DL_ARTIFACTS_FOLDER, path));
-    enum dl_rc rc = sy_folder_lock(&source, dl_wall_ns(), &err);
-    bool has_source = source.lock >= 0;
-    if (rc == DL_OK) {
-        sy_folder_scan(&source);
-        rc = source.index.failed ? dl_err_set(&err, DL_ENOMEM, "no memory") : DL_OK;
-    }
-    sy_folder_unlock(&source); /* A running syncer goes on storing. */
+    bool has_source = access(path, F_OK) == 0;
+    enum dl_rc rc = scan(&source, &err);
     rc = rc == DL_OK ? claim(out, run, source.index.count > source.index.gone, &err) : rc;
     if (rc == DL_OK && has_source) {
         sy_folder_init(&export, dl_path_join(out, DL_ARTIFACTS_FOLDER, path));

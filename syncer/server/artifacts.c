@@ -23,14 +23,12 @@
 #define CALL_SECONDS 120
 #define SENDING_BYTES_MAX (DL_SERVE_BYTES_MAX / 4)
 #define STUCK_NS (2 * DL_NS_PER_SECOND)
-#define REFUSAL_SHOWN_NS (600 * DL_NS_PER_SECOND)
 
 struct sy_artifacts {
     struct sy_artifact_queue *queue;
     struct sy_keeper keeper;
     struct sy_lead lead;
     char refusal[DL_ERR_TEXT_MAX];
-    int64_t refusal_ns;
     int64_t had_room_ns; /* When another response could last be taken. */
     size_t stuck_bytes;  /* Unsent responses that are no longer waited for. */
 };
@@ -182,9 +180,7 @@ const char *sy_artifacts_warning(const struct sy_server *server)
     if (sy_artifacts_keeping(server).phase == DL_KEEPING_NO_ROOM) {
         return DL_WARNING_STORAGE "a stop would lose the optimizer state, because " DL_NO_ROOM_FOR_STATE;
     }
-    return server->artifacts != NULL && server->now_ns - server->artifacts->refusal_ns < REFUSAL_SHOWN_NS
-               ? server->artifacts->refusal
-               : "";
+    return server->artifacts != NULL ? server->artifacts->refusal : "";
 }
 
 /* --- files --- */
@@ -322,11 +318,6 @@ static void note_write(struct sy_server *server, const struct sy_artifact_task *
         sy_keeper_on_progress(&artifacts->keeper, from, request->offset + request->body_size, server->now_ns);
     } else if (task->result.rc == DL_OK && sy_area_of(request->name) == SY_AREA_RESULTS) {
         sy_lead_on_write(&artifacts->lead, pod_of(request->writer), dl_now_ns());
-    } else if (request->session == 0 && (task->result.rc == DL_EFULL || task->result.rc == DL_EINVAL)) {
-        /* The other refusals come back as reports, which the index keeps. */
-        snprintf(artifacts->refusal, sizeof artifacts->refusal, DL_WARNING_STORAGE "%.100s was not stored: %.300s",
-                 task->result.rc == DL_EFULL ? request->name : "a file", task->result.text);
-        artifacts->refusal_ns = server->now_ns;
     }
 }
 
@@ -336,7 +327,6 @@ static void note_problem(struct sy_server *server, const char *problem)
     snprintf(artifacts->refusal, sizeof artifacts->refusal, "%s%.480s", problem[0] != 0 ? DL_WARNING_STORAGE : "",
              problem);
     dl_utf8_mend(artifacts->refusal, strlen(artifacts->refusal));
-    artifacts->refusal_ns = server->now_ns;
 }
 
 static void complete(struct sy_artifact_call *call, struct sy_artifact_task *task)

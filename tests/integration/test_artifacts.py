@@ -87,7 +87,8 @@ for name in {NAMES!a}:
 (out / "large").write_bytes(random.Random(1).randbytes({len(large)}))
 {{}}["labels"]""", code=1)
         for out, is_remote in (("remote", True), ("local", False), ("remote", True)):
-            check("warning" not in job.export(out, is_remote), out)
+            warnings = re.findall("warning: .*", job.export(out, is_remote))
+            check(all("may be incomplete: its script failed" in one for one in warnings), warnings)
             check(tree(job.folder / out / "artifacts/results") == expected, f"{out} has other results")
             crashes = list(tree(job.folder / out / "artifacts/crashes").values())
             check(len(crashes) == 1 and re.search(rb"(?s)line 9, in <module>.*KeyError: 'labels'", crashes[0]), crashes)

@@ -1,6 +1,8 @@
 #!/usr/bin/env python3
 """The results folder is right, or says what it lacks: real agents, syncers, runs, exports and buckets."""
 import contextlib
+import functools
+import hashlib
 import io
 import itertools
 import os
@@ -121,7 +123,7 @@ def test_a_file_that_is_saved_during_its_upload_stays_whole(build):
 
         def is_under_way():
             with contextlib.suppress(FileNotFoundError):
-                return any(one.stat().st_size > 0 for one in job.stored.glob(".uploads/*"))
+                return any(one.stat().st_size > 0 for one in job.stored.glob(".uploads/*/*"))
 
         job.tell("pod", f"(out / 'last').write_bytes(b'A' * {96 * MIB})")
         wait(is_under_way, 60, "the upload", every=0.001)
@@ -133,10 +135,85 @@ def test_a_file_that_is_saved_during_its_upload_stays_whole(build):
         check(len(set((job.stored / "results/last").read_bytes())) == 1, "it is a mix of two saves")
         job.tell("pod", "(out / 'y').touch()")
         job.await_results({"last": b"B" * 96 * MIB, "y": b""})
-        (job.folder / "order").write_text("(out / 'last').write_bytes(b'cut'); os.kill(os.getpid(), 9)")
-        (job.folder / "order").rename(job.folder / f"pod.{job.log('pod').count('awaiting') - 1}.py")
-        job.wait_exit("pod", 90, 137)
-        check([one.stat().st_size for one in job.stored.glob("replaced/*/last")] == [96 * MIB], "a cut save won")
+
+
+def test_no_ending_lets_a_part_replace_a_whole_file(build):
+    """The part is larger than the whole file, except where nothing else shows that the script has given up."""
+    def save(ending, text="a longer part"):
+        return (f"with (own / 'best').open('w') as old, (own / 'new').open('w') as new:\n"
+                f"    for file in (old, new): print({text!r}, file=file, flush=True)\n    {ending}\n")
+
+    stored_new = "while not os.path.exists(f'{stored}/new'): time.sleep(0.05)\n    "
+    notice = "print('notice'); time.sleep(600)"
+    await_verdict = "while not glob.glob(f'{stored}/../../replaced/*/{own.name}/best'): time.sleep(0.05)"
+    head = PREFIX + ("import atexit, glob, signal, subprocess\nown = out / os.environ['DILOCO_UID']\n"
+                     "stored = f\"{os.environ['TMPDIR']}/state-0/artifacts/results/{own.name}\"\n")
+    endings = {
+        "killed": (save("os.kill(os.getpid(), 9)"), 137), "notice": (save(notice), 143), "error": (save("1 / 0"), 1),
+        "stalled": (save(stored_new + notice), 143), "exit": (save("sys.exit(3)"), 3),
+        "handler": ("signal.signal(15, lambda *_: sys.exit())\n" + save(stored_new + notice, "p"), 0),
+        "slow-exit": (f"atexit.register(exec, {await_verdict!r}, globals())\n" + save("1 / 0"), 1),
+        "launcher": (f"subprocess.run([sys.executable, '-c', {head + save('os._exit(1)')!r}])\n{await_verdict}", 0)}
+    with Pods(build) as job:
+        job.train()
+        job.run_pod("first", PREFIX + f"for name in {[*endings, 'orderly']}:\n"
+                    "    (out / name).mkdir(); (out / name / 'best').write_text('whole')")
+        for name, (script, _) in endings.items():
+            job.start_pod(name, head + script)
+        for name, (script, code) in endings.items():
+            if notice in script:
+                wait(lambda name=name: "notice" in job.log(name), 90, f"the save of {name}")
+                job.signal(name, signal.SIGTERM)
+            job.wait_exit(name, 90, code)
+        job.run_pod("orderly", head + "(own / 'best').write_text('new'); sys.exit(143)", code=143)
+        said, found = job.export("out"), job.results()
+        for name in endings:
+            check(found[f"{name}/best"] == b"whole" and f"{name}/best was set aside" in said, f"{name}: {said}")
+            check(f"{name}/new may be incomplete" in said or name == "handler", f"{name}: {said}")
+        check(found["orderly/best"] == b"new" and "orderly" not in said and not job.status().get("warning"), said)
+
+
+def test_files_that_stay_open_are_stored_again_and_again(build):
+    """They replace the closed files of an earlier pod."""
+    begin = PREFIX + """import sqlite3
+bases = [sqlite3.connect(out / f"{mode}.db", isolation_level=None) for mode in ("delete", "wal")]
+bases[1].execute("pragma journal_mode = wal")
+"""
+    with Pods(build) as job:
+        job.run_pod("first", begin + "for one in bases: one.execute('create table rows (x)'); one.close()\n"
+                    "(out / 'log').write_text('earlier')")
+        job.start_pod("second", begin + """from diloco._core.results import MainGate
+gate, log = MainGate(), (out / "log").open("w", buffering=1)
+while out.exists():
+    for one in bases: one.execute("insert into rows values (1)")
+    print(file=log)
+    gate.admits(False, False)  # As learner.step does.
+    time.sleep(0.2)""")
+        for name in ("third", "fourth"):
+            earlier_log = job.results()["log"]
+            wait(lambda: job.texts("results/log") != [earlier_log.decode()], 90, "a snapshot")  # noqa: B023
+            job.run_pod(name, PREFIX + "import shutil\nout = shutil.copytree(out, out.with_name('copy'))\n"
+                        + begin.removeprefix(PREFIX) + "for one in bases: assert 0 <= len(one.execute('select * from "
+                        "rows').fetchall()) - len((out / 'log').read_text()) <= 1")
+        check(job.texts("replaced/*/log") == ["earlier"] and not job.status().get("warning"), tree(job.stored).keys())
+
+
+def test_a_syncer_completes_an_interrupted_commit(build):
+    with Pods(build) as job, job.client() as client:
+        lines = [results_plan.Entry("F", size=1, hash=hashlib.sha256(b"x").hexdigest(), name=f"results/{name}").line()
+                 for name in ("a", "b/c", "missing", "../x")]
+        for name in ("a", "b/c"):
+            client.call("write", f"results/{name}", b"x", size=1, batch=7)
+        check("expired" in refusal(client.call, "commit", body=b"".join(lines[:3]), batch=7), "it lacks a file")
+        check("only results" in refusal(client.call, "commit", body=b"R" + lines[3][1:], batch=7), "a bad path")
+        check(not job.results(), "a part of the batch is stored")
+        (job.stored / "results").mkdir(exist_ok=True)
+        (job.stored / "results/b").symlink_to("nowhere")  # The second line fails.
+        client.patience = stretched(1)
+        refusal(client.call, "commit", body=b"".join(lines[:2]), batch=7)
+        job.await_results({"a": b"x"})
+        job.restart_syncer((job.stored / "results/b").unlink)
+        job.await_results({"a": b"x", "b/c": b"x"})
 
 
 def test_the_old_copy_stays_until_its_successor_is_stored(build):
@@ -146,10 +223,11 @@ def test_the_old_copy_stays_until_its_successor_is_stored(build):
         job.run_pod("pod", PREFIX + "(out / 'best-2').open('wb').truncate(2 << 30); (out / 'best-1').unlink()\n"
                     "(out / 'log').rename(out / ('n' * 250))")
         said = job.export("out")
-        check(tree(job.folder / "out/artifacts/results") == {"best-1": b"1", "log": b"2"}, said)
-        check(all(f"results/{name} was not stored" in said for name in ("best-1", "best-2", "log", "n" * 250)), said)
+        check(sorted(tree(job.folder / "out/artifacts/replaced").values()) == [b"1", b"2"], said)
+        check(all(f"/{name} was set aside: it was deleted while" in said for name in ("best-1", "log")), said)
+        check(all(f"results/{name} was not stored" in said for name in ("best-2", "n" * 250)), said)
         job.run_pod("pod", PREFIX + "(out / 'best-2').write_text('3'); (out / ('n' * 250)).unlink()")
-        check("warning" not in (said := job.export("out")), said)
+        check("not stored" not in (said := job.export("out")) and not job.status().get("warning"), said)
         check(tree(job.folder / "out/artifacts/results") == {"best-2": b"3"}, tree(job.folder / "out/artifacts"))
 
 
@@ -248,6 +326,7 @@ def test_a_model_fits_and_only_what_is_needed_travels(build):
             other.write(b"last")  # It has had the file open all along.
             check(traffic(reader.flush, results_plan.Urgency.HANDOVER) == 4, sent)
             check(job.results()["log"] == (job.folder / "a/results/log").read_bytes() + b"last", "the log is wrong")
+            other.close()
             (job.folder / "b/results/log").write_text("anew")
             reader.flush(results_plan.Urgency.ENDED)
             writer.fetch()
@@ -304,33 +383,45 @@ def test_a_busy_syncer_does_not_use_up_a_downloads_patience(build):
         check(sum(pauses) > 3 * client.patience, f"it was not refused for long: {pauses}")
 
 
-# --- version 0.4.0 ---
+# --- versions 0.4.0 and 0.5.0 ---
+
+
+def for_each_release(test):
+    @functools.wraps(test)
+    def run(build):
+        for commit in ("b0d51ec3", "7c8f3435"):
+            test(build, commit)
+
+    return run
 
 
 @contextlib.contextmanager
-def earlier(build):
+def earlier(build, commit):
     """Yield runs with the folders that tests/compat/stored_results.py has recorded, and the files of each area."""
     with Runs(build, small_job(SHARDS), lease_seconds=45) as runs:
-        unpack(FIXTURES / "results-b0d51ec3.tar.xz", runs.folder)
+        unpack(FIXTURES / f"results-{commit}.tar.xz", runs.folder)
         files = {name: content for name, content in tree(runs.folder / "volume/artifacts").items() if "/" in name}
         check({name.split("/")[0] for name in files} == {"results", "replaced", "logs", "crashes"}, files.keys())
         yield runs, files
 
 
-def test_the_results_and_logs_of_an_earlier_version_open_whole(build):
-    with earlier(build) as (runs, files):
+@for_each_release
+def test_the_results_and_logs_of_an_earlier_version_open_whole(build, commit):
+    with earlier(build, commit) as (runs, files):
         before = tree(runs.folder / "volume/artifacts")
         call(f"{runs.diloco}-export", "--state-dir", "volume", "--out", "out", cwd=runs.folder)
         check({**files, ".run": b""}.keys() == tree(runs.folder / "out/artifacts").keys(), "the export differs")
         check(files.items() <= tree(runs.folder / "out/artifacts").items(), "the export differs")
-        check(not (runs.folder / "volume/artifacts/.index").exists(), "reading has migrated it")
+        check((runs.folder / "volume/artifacts/.index").exists() == (commit != "b0d51ec3"), "reading has migrated it")
         with Pods(build) as job, job.client() as client:
             job.restart_syncer(lambda: shutil.copytree(runs.folder / "volume/artifacts", job.stored,
                                                        dirs_exist_ok=True))
             job.run_pod("pod", "import diloco; diloco.results_dir()")
             results = tree(runs.folder / "volume/artifacts/results")
             check(tree(job.folder / "diloco-pod/results") == results, "a pod starts with other results")
-            check(before.items() <= tree(job.stored).items() and len(client.list("crashes")) == 2, "files are gone")
+            check(before.items() <= tree(job.stored).items() and client.list("crashes").keys() == {
+                name for name in files if name.startswith("crashes/")}, "files are gone")
+            check(not job.status().get("warning"), "a link of that version counts as a loss forever")
 
         results = tree(runs.folder / "run/results")
         (runs.folder / "run").rename(runs.folder / "resumed")
@@ -342,8 +433,9 @@ def test_the_results_and_logs_of_an_earlier_version_open_whole(build):
             check("best-1" not in exported or "best-1 was already in the folder" in said, f"{name}: {said}")
 
 
-def test_a_pod_of_an_earlier_version_still_stores_files(build):
-    with earlier(build) as (runs, _), Pods(build) as job:
+@for_each_release
+def test_a_pod_of_an_earlier_version_still_stores_files(build, commit):
+    with earlier(build, commit) as (runs, _), Pods(build) as job:
         pod = runs.folder / "pod"  # It has the modules that its agent brought, and the files that it had stored.
         variables = {**os.environ, **pod_environment(job)}
 
@@ -363,12 +455,15 @@ def test_a_pod_of_an_earlier_version_still_stores_files(build):
         job.run_pod("new", PREFIX + "assert (out / 'eval.json').read_text() == 'newer'")
 
 
-def test_a_pod_stores_files_on_a_syncer_of_an_earlier_version(build):
+@for_each_release
+def test_a_pod_stores_files_on_a_syncer_of_an_earlier_version(build, commit):
     """Such a syncer knows neither the newer requests nor the newer arguments."""
     with Pods(build) as job, job.client() as client:
         plain_call = client.call
 
         def older_call(verb, name="", body=b"", **numbers):
+            if commit != "b0d51ec3":
+                return plain_call(verb.replace("commit", "newer"), name, body, **{**numbers, "batch": 0})
             known = {key: numbers[key] for key in ("version", "upload", "offset", "size") if key in numbers}
             return plain_call(verb if verb in ("list", "read", "write", "remove") else "newer", name, body, **known)
 
@@ -383,7 +478,8 @@ def test_a_pod_stores_files_on_a_syncer_of_an_earlier_version(build):
             with (root / "log").open("a") as file:
                 file.write(text)
             pod.flush(results_plan.Urgency.ENDED)
-        check(pod.is_old_syncer and tree(job.stored) == {"results/log": b"123", "results/new": b"1"}, tree(job.stored))
+        check(pod.is_old_syncer == (commit == "b0d51ec3"), "it takes the syncer for another")
+        check(tree(job.stored) == {"results/log": b"123", "results/new": b"1"}, tree(job.stored))
         job.restart_syncer(lambda: shutil.rmtree(job.stored))
         pod.flush(results_plan.Urgency.ENDED)
         check(job.results() == tree(root), "it does not store its files again")
@@ -392,6 +488,8 @@ def test_a_pod_stores_files_on_a_syncer_of_an_earlier_version(build):
 if __name__ == "__main__":
     main([test_the_old_copy_stays_until_its_successor_is_stored, test_a_local_export_has_exactly_the_current_results,
           test_a_file_that_is_saved_during_its_upload_stays_whole, test_pods_store_again_what_a_syncer_has_lost,
+          test_no_ending_lets_a_part_replace_a_whole_file, test_files_that_stay_open_are_stored_again_and_again,
+          test_a_syncer_completes_an_interrupted_commit,
           test_a_rollback_sets_later_results_aside, test_a_model_fits_and_only_what_is_needed_travels,
           test_a_script_waits_for_large_results_only_if_it_asks,
           test_a_busy_syncer_does_not_use_up_a_downloads_patience,

@@ -11,15 +11,17 @@ import shutil
 import subprocess
 import sys
 import urllib.parse
+from unittest import mock
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[3] / "worker" / "python"))
-from diloco._core import results_folder  # noqa: E402
+from diloco._core import results_folder, results_plan  # noqa: E402
 from diloco._core.artifacts import RefusedError  # noqa: E402
 from diloco._core.results_plan import Urgency, printable  # noqa: E402
 
 from .ensemble import check  # noqa: E402
 
 CHUNK_BYTES = 16  # So that small files take several requests.
+LARGE_BYTES, COPIED_BYTES = 50, 120
 NAMES = ["log", "best", "last", "eval", "eval/a", "eval/b", "eval/a/deep", "a b/é*[x] ", "\udcff"]
 ODD = ["line\nbreak", "n" * 241]
 LINK = b"a symbolic link"
@@ -29,6 +31,36 @@ SETTLING = (0, 2, 61, 2, 11)  # Seconds between passes, after which all that can
 
 class KilledError(BaseException):
     """Ends a pod in the middle of a pass."""
+
+
+class Clock:
+    """Stands for the module `time` in the package."""
+    world = None
+
+    @classmethod
+    def time_ns(cls):
+        return cls.world.now_ns
+
+    @classmethod
+    def monotonic(cls):
+        return (cls.world.now_ns - 17 * 10**17) / 1e9
+
+    @classmethod
+    def sleep(cls, seconds):
+        cls.world.wait(seconds)
+
+
+@contextlib.contextmanager
+def scaled_down():
+    """Give the package small sizes and virtual time. That includes ctimes, which no system call can set."""
+    def observe(plan, found, *others, plain=results_plan.Plan.observe):
+        plain(plan, {name: (stamp, max(stamp.modified, Clock.world.renamed.get(stamp.inode, 0)))
+                     for name, (stamp, _) in found.items()}, *others)
+
+    with (mock.patch.multiple(results_folder, CHUNK_BYTES=CHUNK_BYTES, COPIED_BYTES=COPIED_BYTES, time=Clock),
+          mock.patch.object(results_plan, "LARGE_BYTES", LARGE_BYTES),
+          mock.patch.object(results_plan.Plan, "observe", observe)):
+        yield
 
 
 class Tool:
@@ -63,6 +95,8 @@ class World:
         self.truth, self.versions, self.checkpoint = {}, {}, None
         self.count, self.trace, self.right, self.named = 0, [], 0, 0
         self.has_exported, self.touched = False, set()  # The names that were written since the checkpoint.
+        self.has_failed, self.renamed = False, {}  # When each inode was renamed.
+        Clock.world = self
 
     def ask(self, command, first, second=""):
         code, answer = self.tool.ask(self.now_ns, command, first, second)
@@ -235,7 +269,7 @@ class Pod:
         self.start()
 
     def start(self):
-        self.results = results_folder.Results(self.folder, self, "learner", lambda: self.world.now_ns / 1e9)
+        self.results = results_folder.Results(self.folder, self, "learner", lambda: self.world.has_failed)
         self.results.fetch(self.world.random.choice((0, 50, 1 << 30)))
 
     def call(self, verb, name="", body=b"", **numbers):
@@ -277,7 +311,7 @@ class ClusterWorld(World):
         return name.startswith(pod.prefix) or (pod is self.pods[0] and not name.startswith("pod"))
 
     def on_request(self, pod, verb, name):
-        if not self.is_disturbed or verb not in ("write", "remove"):
+        if not self.is_disturbed or verb not in ("write", "commit"):
             return
         name, draw = name[len("results/"):], self.random.random()
         if draw < 0.15 and verb == "write" and self.owns(pod, name) and self.truth.get(name, LINK) != LINK:
@@ -425,10 +459,10 @@ class ClusterWorld(World):
         self.settle()
 
 
-def simulate(tool, folder, seed, steps=40):
+def simulate(kind, tool, folder, seed, steps=40):
     """Return how many files were right, and how many were only named."""
     folder.mkdir()
-    world = (LocalWorld if seed % 5 == 0 else ClusterWorld)(tool, folder, seed)
+    world = kind(tool, folder, seed)
     try:
         with contextlib.redirect_stderr(io.StringIO()):
             for _ in range(steps):

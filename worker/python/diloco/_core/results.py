@@ -5,7 +5,10 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import multiprocessing
 import os
+import sys
+import threading
 import time
 from pathlib import Path
 
@@ -28,6 +31,22 @@ def _await_small_results(ready: Path) -> None:
         raise Error(f"results cannot be kept: {problem}")
 
 
+@functools.cache
+def _announce(signs: Path) -> None:
+    """Let the uploader tell a file that this process has finished from one that its failure has closed."""
+    def write(word: str) -> None:
+        with contextlib.suppress(OSError):
+            if os.getpid() == pid:
+                (signs / f"{pid}.process").write_text(word)
+
+    pid = os.getpid()
+    if not multiprocessing.current_process().daemon:  # Such workers are killed in the normal course.
+        with contextlib.suppress(RuntimeError):  # It is shutting down already.
+            threading._register_atexit(  # type: ignore[attr-defined]
+                lambda: write("failed" if hasattr(sys, "last_value") else "ended"))
+            write("")
+
+
 def _await_restore(ready: Path) -> None:
     _await_small_results(ready)
     with contextlib.suppress(FileNotFoundError):  # The sign goes when the large results are here.
@@ -47,6 +66,7 @@ class MainGate:
         ready = os.environ.get("DILOCO_RESULTS_READY")
         self._ready = Path(ready) if ready and Path(ready).with_name("signs").is_dir() else None
         self._term, self._since, self._is_open, self._has_joined = "", 0.0, False, False
+        self._stepped = 0.0
 
     def _is_current(self, ready: Path) -> bool:
         with contextlib.suppress(OSError):
@@ -58,6 +78,11 @@ class MainGate:
     def admits(self, is_chosen: bool, is_over: bool) -> bool:
         """Call with each answer of the job, up to the one that ends training. Only that and the first may wait."""
         seconds, self._has_joined = END_SECONDS if is_over else 0.0 if self._has_joined else JOIN_SECONDS, True
+        if self._ready is not None and time.monotonic() - self._stepped >= 1:
+            self._stepped = time.monotonic()
+            _announce(self._ready.with_name("signs"))
+            with contextlib.suppress(OSError):
+                (self._ready.parent / "signs" / "step").touch()
         if self._ready is None or (is_chosen and self._is_open) or not (is_chosen or self._term):
             return is_chosen
         sign = self._ready.parent / "signs" / "main"
@@ -100,6 +125,7 @@ def results_dir() -> Path:
     folder = Path(named or "results").absolute()
     if ready := os.environ.get("DILOCO_RESULTS_READY"):
         _await_restore(Path(ready))
+        _announce(Path(ready).with_name("signs"))
     elif not named and os.environ.get("DILOCO_ARTIFACTS"):
         raise Error("results cannot be kept, because diloco-agent does not run in this container: give it a `command`, "
                     "or set DILOCO_RESULTS_DIR to a folder on a volume")

@@ -6,31 +6,44 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import hashlib
+import io
 import json
 import math
 import os
+import resource
 import secrets
 import shutil
 import signal
 import stat
 import sys
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, NamedTuple
 
+from . import results_plan as rules
 from .artifacts import CHUNK_BYTES, Client, RefusedError
-from .results_plan import EMPTY, FILE, LOST, REFUSED, Entry, Held, Plan, Stamp, Urgency
+from .results_plan import CUT, EMPTY, FILE, OPEN, REFUSED, Entry, Held, Plan, Stamp, Urgency
 
 POLL_SECONDS = 10.0  # Shorter than the lease (syncer/artifacts/lead.h), so that a failover is noticed within it.
 CLOCK_TICK_SECONDS = 0.02  # Two writes within one tick of the kernel's clock leave the same stamp.
 LINES_MAX = 4096  # Entries in one request.
 LOGGED_MAX = 20
 LAST_PASSES = 3
+SNAPSHOT_TRIES = 8
+COPIED_BYTES = 64 << 20  # A snapshot copies its smallest files into so much memory, and keeps the others open.
 
 
 class ChangedError(OSError):
     """The script has written to the file meanwhile, which the next pass sees."""
+
+
+class Version(NamedTuple):
+    """A file of a snapshot. It outlasts a rename or a deletion, and a copy also a rewrite."""
+    file: BinaryIO
+    stamp: Stamp
+    flaw: str  # Why it may be incomplete.
+    end: bytes  # Its last bytes, which tell a later append from a rewrite.
 
 
 def stamp_of(info: os.stat_result) -> Stamp:
@@ -53,8 +66,13 @@ def _is_open_for_writing(file: BinaryIO) -> bool:
     return False
 
 
+def _open(path: str | Path) -> BinaryIO:
+    return open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb", buffering=0)
+
+
 def _read(file: BinaryIO, offset: int, end: int) -> bytes:
-    chunk = os.pread(file.fileno(), min(CHUNK_BYTES, end - offset), offset)
+    file.seek(offset)
+    chunk = file.read(min(CHUNK_BYTES, end - offset))
     if len(chunk) < min(CHUNK_BYTES, end - offset):
         raise ChangedError
     return chunk
@@ -67,9 +85,29 @@ def _hash(file: BinaryIO, size: int) -> Any:
     return digest
 
 
-def _is_unchanged(file: BinaryIO, stamp: Stamp, digest: str) -> bool:
-    """Return whether the file still begins with what was read from it. It may have grown."""
-    return stamp_of(os.fstat(file.fileno())) == stamp or _hash(file, stamp.size).hexdigest() == digest
+def _end(file: BinaryIO, size: int) -> bytes:
+    return _read(file, max(0, size - io.DEFAULT_BUFFER_SIZE), size)
+
+
+def _is_unchanged(version: Version, digest: str) -> bool:
+    """Return whether what was read from the file is that version. It may have grown."""
+    file, stamp, _, end = version
+    return isinstance(file, io.BytesIO) or (now := stamp_of(os.fstat(file.fileno()))) == stamp or (
+        now.size > stamp.size and _end(file, stamp.size) == end and _hash(file, stamp.size).hexdigest() == digest)
+
+
+def _is_database(name: str, version: Version) -> bool:
+    """SQLite recovers from any snapshot of a database with its journal. Its header shows a copy that is cut short."""
+    head = _read(version.file, 0, min(32, version.stamp.size))
+    size = int.from_bytes(head[16:18], "big") * int.from_bytes(head[28:], "big")
+    return name.endswith(("-wal", "-shm", "-journal")) or (
+        head.startswith(b"SQLite format 3\0") and version.stamp.size >= size)
+
+
+def _is_harmless_link(path: str, root: Path) -> bool:
+    """The same rule as in syncer/artifacts/files.c."""
+    return os.path.islink(path) and (not os.path.exists(path) or path.endswith("/debug-core.log")
+                                     or f"{os.path.realpath(path)}/".startswith(f"{root.resolve()}/"))
 
 
 def _is_about_one_file(error: OSError) -> bool:
@@ -79,10 +117,14 @@ def _is_about_one_file(error: OSError) -> bool:
 class Results:
     """Keeps a pod's folder and the stored results in step. A method raises OSError if the syncer does not answer."""
 
-    def __init__(self, folder: Path, client: Client, name: str, clock: Callable[[], float] = time.monotonic) -> None:
-        self._folder, self._client, self._clock = folder, client, clock
+    def __init__(self, folder: Path, client: Client, name: str, has_failed: Callable[[], bool] = bool) -> None:
+        """`has_failed` returns whether a process of the script has failed since its last call."""
+        self._folder, self._client, self._has_failed = folder, client, has_failed
         self._session = self._serial = 0
-        self._polled = -math.inf
+        self._polled = self._scan_due = self._logs_due = -math.inf
+        self._batch = 0  # Names the syncer's folder of staged files. 0: it is older, and commits each file at once.
+        self._staged: dict[tuple[int, str], tuple[Stamp, str]] = {}  # They outlast an interrupted pass.
+        self._torn: set[str] = set()  # The files that were rewritten during their last upload.
         self._logged: set[str] = set()
         self._is_dirty = True
         self.is_old_syncer = False  # It is of 0.4.0, and has no index.
@@ -92,18 +134,20 @@ class Results:
             self.plan.writer = known["writer"]
             self.plan.learn(Entry(*row) for row in known["entries"])
             self.plan.held = {path: Held(Stamp(*row[0]), *row[1:]) for path, row in known["held"].items()}
+            self.plan.whole = {path: Stamp(*row) for path, row in known["whole"].items()}
 
     def _save(self) -> None:
         if self._is_dirty:
-            known = {"writer": self.plan.writer, "entries": list(self.plan.entries.values()), "held": self.plan.held}
+            known = {"writer": self.plan.writer, "entries": list(self.plan.entries.values()), "held": self.plan.held,
+                     "whole": self.plan.whole}
             with contextlib.suppress(OSError):  # After a restart without it, files are compared by their content.
                 replace_text(self._folder / "held.json", json.dumps(known))
                 self._is_dirty = False
 
     def scan(self) -> None:
-        found: dict[str, Stamp] = {}
+        found: dict[str, tuple[Stamp, int]] = {}
         unusable: dict[str, str] = {}
-        skipped = len(str(self._folder)) + 1
+        plan, opened, skipped, began = self.plan, set(), len(str(self._folder)) + 1, time.monotonic()
 
         def on_error(error: OSError) -> None:
             if not isinstance(error, FileNotFoundError):
@@ -118,10 +162,16 @@ class Results:
                     on_error(error)
                     continue
                 if stat.S_ISREG(info.st_mode):
-                    found[path[skipped:]] = stamp_of(info)
-                elif not stat.S_ISDIR(info.st_mode):
-                    unusable[path[skipped:]] = "it is a link or a special file: copy its content instead"
-        self.plan.observe(found, unusable, self._clock())
+                    found[path[skipped:]] = stamp_of(info), info.st_ctime_ns
+                elif not stat.S_ISDIR(info.st_mode) and not _is_harmless_link(path, self._folder / "results"):
+                    unusable[path[skipped:]] = "it is a link out of the folder, or a special file: copy its content"
+        for name, (stamp, _) in found.items():
+            if plan.differs(name, stamp) or plan.is_stored_open(name):
+                with contextlib.suppress(OSError), _open(self._folder / name) as file:
+                    opened.update([name] if _is_open_for_writing(file) else [])
+        plan.unusable, now = unusable, time.monotonic()
+        plan.observe(found, opened, now, self._has_failed())
+        self._scan_due = now + max(rules.SURVIVAL_SECONDS, 4 * (now - began))
 
     # --- the index ---
 
@@ -141,7 +191,7 @@ class Results:
         for (_, name), entry in known.items():
             if name not in listed and entry.writer == plan.writer and name in plan.found:
                 plan.held.pop(name, None)
-        plan.observe(plan.found, plan.unusable, self._clock())
+        self.scan()
 
     @staticmethod
     def _old_entry(name: str, size: int, version: int) -> Entry:
@@ -171,90 +221,218 @@ class Results:
             self._session, self._serial, self.is_old_syncer = session, serial, False
             self._is_dirty |= bool(lines)
             break
-        self._polled = self._clock()
+        self._polled = time.monotonic()
         self.plan.hold_placeholders()
 
     # --- uploads ---
 
-    def _transfer(self, file: BinaryIO, name: str, stamp: Stamp, digest: Any, **numbers: int) -> Entry:
-        """The last chunk commits the file, so it is sent only if the script has not changed what was read."""
-        if stamp.size - numbers["keep"] > CHUNK_BYTES and not numbers["held"] and not self.is_old_syncer:
-            self._send("report", [Entry(REFUSED, size=stamp.size, writer=self.plan.writer, name=name,
-                                        reason="its upload has not finished")], self._session)
-        upload, answer = secrets.randbits(63), b""
-        for offset in range(numbers["keep"], max(stamp.size, 1), CHUNK_BYTES):
+    def _refuse(self, name: str, error: OSError) -> None:
+        if not _is_about_one_file(error):
+            raise error
+        is_long = str(error).startswith("the name must be text")
+        self.plan.refuse(name, "its path is too long: rename the file" if is_long else error.strerror or str(error),
+                         time.monotonic())
+
+    def _take(self, name: str, room: int, files: contextlib.ExitStack) -> Version:
+        file = files.enter_context(_open(self._folder / name))
+        stamp = stamp_of(os.fstat(file.fileno()))
+        is_open = _is_open_for_writing(file) or os.fstat(file.fileno()).st_size != stamp.size
+        flaw = OPEN if is_open else CUT if self.plan.cut.get(name) == stamp else ""
+        version = Version(file, stamp, flaw, _end(file, stamp.size))
+        if stamp.size > room:
+            return version
+        with file:
+            content = os.pread(file.fileno(), stamp.size, 0)
+            if not _is_unchanged(version, hashlib.sha256(content).hexdigest()):
+                raise ChangedError
+        return version._replace(file=files.enter_context(io.BytesIO(content)))
+
+    def _snapshot(self, choose: Callable[[], list[str]], files: contextlib.ExitStack) -> dict[str, Version]:
+        """Take the chosen files between two scans that agree. In a folder that never rests, the deletions must."""
+        plan = self.plan
+        for left in reversed(range(SNAPSHOT_TRIES)):
+            files.close()
+            versions, found, gone, room, is_exact = {}, plan.found, plan.gone(), COPIED_BYTES, True
+            spare = resource.getrlimit(resource.RLIMIT_NOFILE)[0] - 64
+            for name in choose():
+                try:
+                    if spare <= 0:
+                        raise RefusedError("too many files have changed at once")
+                    versions[name] = self._take(name, room, files)
+                    room -= versions[name].stamp.size
+                    spare -= room < 0
+                except (FileNotFoundError, NotADirectoryError, IsADirectoryError, ChangedError):
+                    is_exact = False
+                except OSError as error:
+                    self._refuse(name, error)
+            self.scan()
+            if is_exact and (plan.found == found or (left < SNAPSHOT_TRIES // 2 and plan.gone() == gone)):
+                return versions
+        raise ChangedError
+
+    def _transfer(self, name: str, source: Version, digest: Any, **numbers: int) -> Entry:
+        """Without a batch the last chunk commits the file, so it is sent only if what was read has not changed."""
+        upload, answer, (file, stamp, *_) = secrets.randbits(63), b"", source
+        for offset in range(numbers["keep"], max(stamp.size, numbers["keep"] + 1), CHUNK_BYTES):
+            if time.monotonic() >= self._scan_due:
+                self.scan()
+                if time.monotonic() >= self._logs_due and numbers.get("batch") == self._batch != 0:
+                    self._store_logs(name)
             chunk = _read(file, offset, stamp.size)
             digest.update(chunk)
             is_last = offset + len(chunk) == stamp.size
-            if is_last and not _is_unchanged(file, stamp, digest.hexdigest()):
+            if is_last and not _is_unchanged(source, digest.hexdigest()):
                 raise ChangedError
-            change = self.plan.changes.get(name)
-            age = int((self._clock() - change.stamp_since) * 1e9) if change else 0
-            answer = self._client.call("write", name, chunk, upload=upload, offset=offset, size=stamp.size, age=age,
+            answer = self._client.call("write", name, chunk, upload=upload, offset=offset, size=stamp.size,
                                        session=self._session, writer=self.plan.writer,
                                        hash=digest.hexdigest() if is_last else "", **numbers)
-        version, _, line = answer.partition(b"\n")
-        return Entry.parse(line.rstrip(b"\n")) if line else self._old_entry(name, stamp.size, int(version))._replace(
+        number, _, line = answer.partition(b"\n")
+        return Entry.parse(line.rstrip(b"\n")) if line else self._old_entry(name, stamp.size, int(number))._replace(
             hash=digest.hexdigest(), writer=self.plan.writer)
 
-    def _upload_file(self, file: BinaryIO, name: str, freed: list[Entry], urgency: Urgency) -> None:
-        plan, now, stamp = self.plan, self._clock(), stamp_of(os.fstat(file.fileno()))
-        stored, again = plan.entry(FILE, name), plan.lost_version(name)
-        is_whole = bool(again) or plan.is_whole(name, _is_open_for_writing(file), now, urgency)
-        if not (is_whole or plan.may_append(name, now, urgency)) or (again and stamp != plan.found[name]):
-            return
-        is_whole = is_whole and stamp == plan.found[name]
-        digest, keep, version = hashlib.sha256(), 0, stored.version if stored and plan.has_seen(stored) else 0
-        is_comparable = stored is not None and stored.size <= stamp.size and not self.is_old_syncer
-        if stored and is_comparable and (start := _hash(file, stored.size)).hexdigest() == stored.hash:
-            if stored.size < stamp.size:
-                digest, keep, version = start, stored.size, stored.version
-            elif not plan.entry(LOST, name):  # The syncer has this content.
-                if _is_unchanged(file, stamp, stored.hash):
-                    plan.hold(name, Held(stamp, stored.hash, stored.stored))
-                return
-        if stored and stored.size > 0 and keep == 0 and not is_whole and not self.is_old_syncer:
-            return  # A save in progress must not replace a whole one.
-        obstacles = [entry for entry in plan.entries.values() if entry.kind == FILE and (
-            entry.name.startswith(f"{name}/") or name.startswith(f"{entry.name}/"))] if freed else []
-        # A save that was cut short may be smaller. The syncer then keeps the version that it replaces.
-        is_cut = urgency == Urgency.DIED and stored is not None and stamp.size < stored.size
-        entry = self._transfer(file, name, stamp, digest, keep=keep, held=again, version=0 if is_cut else version,
-                               freed=sum(one.size for one in freed), files=len(freed),
-                               clears=int(bool(obstacles) and all(one in freed for one in obstacles)))
-        plan.learn([entry])
-        if entry.kind == FILE:
-            plan.hold(name, Held(stamp, entry.hash, entry.stored))
+    def _compare(self, name: str, version: Version) -> tuple[Entry, Any, int] | None:
+        """Return the file's line of a commit, and the hash and size of its stored start. None: it must wait."""
+        plan, now, size, stored = self.plan, time.monotonic(), version.stamp.size, self.plan.entry(FILE, name)
+        line = Entry(FILE, size=size, writer=plan.writer, reason=version.flaw, name=name,
+                     written=int((plan.changes[name].stamp_since if name in plan.changes else now) * 1e9),
+                     version=stored.version if stored and plan.has_seen(stored) else 0)
+        if stored and stored.size <= size and not self.is_old_syncer and (
+                start := _hash(version.file, stored.size)).hexdigest() == stored.hash:
+            flaw = version.flaw if stored.reason or size > stored.size or size == 0 else ""
+            return line._replace(version=stored.version, reason=flaw), start, stored.size
+        if stored and version.flaw and not _is_database(name, version):
+            if version.flaw == CUT:  # The syncer sets it aside. An older one can only set the stored version aside.
+                line = line._replace(kind=REFUSED if self._batch else FILE, version=0)
+            elif not (self.is_old_syncer or plan.may_replace(stored, now, isinstance(version.file, io.BytesIO))):
+                return None
+            elif stored.reason != OPEN and not self.is_old_syncer:
+                line = line._replace(version=0)
+        return line, hashlib.sha256(), 0
 
-    def _upload(self, name: str, freed: list[Entry], urgency: Urgency) -> None:
+    def _stage(self, line: Entry, version: Version, digest: Any, **numbers: int) -> Entry:
+        key = numbers["batch"], line.name
+        stamp, text = self._staged.pop(key, (None, ""))
+        if stamp != version.stamp:
+            entry = self._transfer(line.name, version, digest, version=line.version,
+                                   age=int(time.monotonic() * 1e9) - line.written, **numbers)
+            text = entry.hash
+            self.plan.learn([] if self._batch else [entry])
+        self._staged[key] = version.stamp, text
+        return line._replace(hash=text)
+
+    def _new_batch(self) -> int:
+        return self._batch and 1 + secrets.randbits(62)
+
+    def _commit(self, batch: int, lines: list[Entry]) -> None:
+        self._staged = {key: one for key, one in self._staged.items() if key[0] != batch}
+        self._batch = self._new_batch() if batch == self._batch else self._batch
+        if batch and lines:
+            self._client.call("commit", batch=batch, session=self._session, body=b"".join(
+                one._replace(written=max(0, int(time.monotonic() * 1e9) - one.written)).line() for one in lines))
+        for line in lines:
+            if not batch and line.kind == FILE.lower():
+                self._client.call("remove", line.name, version=line.version, held=line.stored, session=self._session)
+
+    def _store_snapshot(self, versions: dict[str, Version], gone: list[str], batch: int, urgency: Urgency) -> None:
+        """Upload the files, and commit them together with the deletions. Raises ChangedError to begin anew."""
+        plan, taken, wall_ns, held = self.plan, time.monotonic(), time.time_ns(), dict(self.plan.held)
+        compared = {name: row for name, version in versions.items() if (row := self._compare(name, version))}
+        lacking = versions.keys() - compared.keys()
+        if not urgency and any(taken - plan.changes[name].since < rules.WAIT_SECONDS
+                               for name in lacking & plan.changes.keys()):
+            raise ChangedError
+        self._is_dirty, self._logs_due = True, taken + rules.WAIT_SECONDS
+        self._save()
+        self._report(lacking)
+        removed = [entry for name in gone if (entry := plan.removable(name))]
+        freed = [entry for one in removed if (entry := plan.entry(FILE, one.name))]
+        lines, size, count = {}, -sum(one.size for one in freed), -len(freed)
+        for name in compared if batch else sorted(compared, key=lambda name: versions[name].stamp.modified):
+            (line, digest, keep), stored = compared[name], plan.entry(FILE, name)
+            if plan.held.get(name) != held.get(name):  # This log has run ahead.
+                continue
+            try:
+                lines[name] = self._stage(line, versions[name], digest, keep=keep, batch=batch, freed=max(0, -size),
+                                          files=max(0, -count), added=max(0, size), more=max(0, count))
+                if batch and line.kind == FILE:
+                    size, count = size + line.size - (stored.size if stored else 0), count + (not stored)
+            except ChangedError:
+                if name not in self._torn:
+                    self._torn.add(name)
+                    raise
+                plan.refuse(name, "it is rewritten during each upload: save it under another name, and rename it",
+                            time.monotonic())
+            except OSError as error:
+                self._refuse(name, error)
+        if urgency < Urgency.ENDED and any(plan.whole.get(name) != versions[name].stamp for name in lines):
+            time.sleep(max(0.0, taken + rules.SURVIVAL_SECONDS - time.monotonic()))
+        self.scan()
+        lacking |= {name for name in compared if name not in lines and plan.held.get(name) == held.get(name)}
+        lines = {name: line for name, line in lines.items() if plan.held.get(name) == held.get(name)}
+        if any(plan.cut.get(name) == versions[name].stamp and not versions[name].flaw for name in lines):
+            raise ChangedError
+        self._report(lacking)
+        why = "it was deleted while another result could not be stored" if (
+            lacking or (plan.refused.keys() & plan.changes.keys()) - lines.keys()) else ""
+        removed = [] if why and not batch else removed  # An older syncer cannot set them aside.
+        self._commit(batch, [*(one._replace(kind=FILE.lower(), reason=why) for one in removed), *lines.values()])
+        plan.learn(one._replace(kind=FILE.lower(), stored=one.stored + 1) for one in removed)
+        plan.held = {name: plan.held[name] for name in plan.held.keys() - (gone if batch or not why else ())}
+        self._refresh()
+        self._torn -= lines.keys()
+        self._is_dirty = True
+        for name, line in lines.items():
+            stamp, stored = versions[name].stamp, plan.entry(FILE, name)
+            if abs(wall_ns - stamp.modified) < CLOCK_TICK_SECONDS * 1e9:
+                stamp = stamp._replace(modified=0)
+            if line.kind != FILE or (stored and stored.hash == line.hash):
+                plan.hold(name, Held(stamp, line.hash, stored.stored if stored and line.kind == FILE else 0))
+        self.scan()  # They may have changed again.
+
+    def _store_logs(self, uploading: str) -> None:
+        """Let what was appended run ahead of a long upload."""
+        self._logs_due = time.monotonic() + rules.WAIT_SECONDS
+        with contextlib.suppress(ChangedError), contextlib.ExitStack() as files:
+            grown = self._snapshot(lambda: list(filter(self.plan.has_grown, self.plan.changes.keys() - {uploading})),
+                                   files)
+            self._store_snapshot({name: one for name, one in grown.items() if (row := self._compare(name, one))
+                                  and row[2] > 0}, [], self._new_batch(), Urgency.NONE)
+
+    def _store_changes(self, urgency: Urgency) -> None:
+        """What came before a large save does not wait for it."""
+        plan, now = self.plan, time.monotonic()
+
+        def earlier() -> list[str]:
+            save = plan.last_save()
+            return [name for name in plan.uploads(now, urgency) if save and name not in save]
+
+        with contextlib.suppress(ChangedError), contextlib.ExitStack() as files:
+            if earlier():
+                self._store_snapshot(self._snapshot(earlier, files), [], self._new_batch(), urgency)
+            if urgency or plan.is_due(time.monotonic()):
+                versions = self._snapshot(lambda: plan.uploads(now, urgency), files)
+                self._store_snapshot(versions, plan.gone(), self._batch, urgency)
+
+    def _store_lost(self, name: str) -> None:
+        plan = self.plan
         try:
-            with open(os.open(self._folder / name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
-                self._upload_file(file, name, freed, urgency)
-        except (FileNotFoundError, NotADirectoryError, ChangedError):
-            pass  # The file, the upload or the session is gone.
+            with contextlib.suppress(ChangedError, FileNotFoundError), _open(self._folder / name) as file:
+                if (again := plan.lost_version(name)) and not plan.differs(
+                        name, stamp := stamp_of(os.fstat(file.fileno()))):
+                    entry = self._transfer(name, Version(file, stamp, "", b""), hashlib.sha256(), keep=0, held=again)
+                    plan.learn([entry])
+                    if entry.kind == FILE:
+                        plan.hold(name, Held(stamp, entry.hash, entry.stored))
         except OSError as error:
-            if not _is_about_one_file(error):
-                raise
-            is_long = str(error).startswith("the name must be text")
-            self.plan.refuse(name, "its path is too long: rename the file" if is_long else
-                             error.strerror or str(error), self._clock())
+            self._refuse(name, error)
 
-    def _remove(self, name: str) -> None:
-        if (entry := self.plan.removable(name)) is not None:
-            stored = self.plan.entry(FILE, name)
-            self._client.call("remove", name, version=stored.version if stored else 0, held=entry.stored,
-                              session=self._session)
-            self.plan.learn([entry._replace(kind=FILE.lower(), stored=entry.stored + 1)])
-            self.plan.entries.pop((LOST, name), None)
-            self.plan.retry_soon()  # There may be room now.
-        del self.plan.held[name]
-
-    def _report(self) -> None:
-        problems = self.plan.problems(self._clock())
-        for name in sorted(problems.keys() - self._logged)[:max(0, LOGGED_MAX - len(self._logged))]:
+    def _report(self, lacking: Container[str] = ()) -> None:
+        problems = self.plan.problems(time.monotonic(), lacking)
+        errors = {name for name, why in problems.items() if why != rules.UNSENT}
+        for name in sorted(errors - self._logged)[:max(0, LOGGED_MAX - len(self._logged))]:
             print(f"error diloco: {name!r} is not stored: {problems[name]}", file=sys.stderr, flush=True)
             self._logged.add(name)
-        self._logged &= problems.keys()
+        self._logged &= errors
         if not self.is_old_syncer and (reports := self.plan.reports(problems)):
             self._send("report", reports, self._session)
             self._refresh()
@@ -262,39 +440,38 @@ class Results:
     def store(self, urgency: Urgency = Urgency.NONE) -> bool:
         """Send what the script has changed, and what the syncer has lost. Return whether nothing is left to send."""
         plan = self.plan
+        time.sleep(CLOCK_TICK_SECONDS if urgency else 0)
         self.scan()
-        if urgency and plan.changes:
-            time.sleep(CLOCK_TICK_SECONDS)
         try:
-            if urgency or plan.changes or plan.gone() or self._clock() - self._polled >= POLL_SECONDS:
+            if urgency or plan.changes or plan.gone() or time.monotonic() - self._polled >= POLL_SECONDS:
                 self._refresh()
             session = self._session
-            freed = [entry for name in plan.gone() if plan.removable(name) and (entry := plan.entry(FILE, name))]
-            uploads = plan.uploads(self._clock(), urgency)
-            for name in uploads:
-                self._upload(name, freed, urgency)
-            kept = plan.successors()
-            removals = [name for name in plan.gone() if name not in kept]
-            self._is_dirty |= bool(uploads or removals)
-            if uploads:
+            if lost := plan.lost(math.inf if urgency else time.monotonic()):
+                for name in lost:
+                    self._store_lost(name)
                 self._refresh()
-            for name in removals:
-                self._remove(name)
-            if removals:
-                self._refresh()
+            if plan.changes or plan.gone():
+                try:
+                    self._client.call("commit")
+                    self._batch = self._batch or 1 + secrets.randbits(62)
+                except RefusedError as error:
+                    if str(error) != "unknown request":
+                        raise
+                    self._batch = 0
+                self._store_changes(urgency)
             self._report()
-        except FileNotFoundError:  # The syncer has a new session.
+        except FileNotFoundError:  # The syncer has a new session, or another pod was quicker.
             return False
         finally:
             self._save()
-        is_done = self._session == session  # A new session may lack what was just stored.
-        return is_done and all(name in plan.refused for name in plan.uploads(self._clock(), Urgency.HANDOVER))
+        # A new session may lack what was just stored.
+        return self._session == session and not plan.gone() and plan.changes.keys() <= plan.refused.keys()
 
     def flush(self, urgency: Urgency) -> None:
         """Store the script's last writes. At its end, name those that fail, since the pod will not try again."""
         if not any(self.store(urgency) for _ in range(LAST_PASSES)) and urgency >= Urgency.ENDED:
             for name in self.plan.changes.keys() - self.plan.refused.keys():
-                self.plan.refuse(name, "it kept changing until its pod ended", self._clock())
+                self.plan.refuse(name, "it kept changing until its pod ended", time.monotonic())
             self._report()
 
     # --- downloads ---

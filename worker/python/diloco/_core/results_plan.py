@@ -1,24 +1,29 @@
 """Decides what a pod uploads, removes and downloads, from its files and the syncer's index. It does no I/O.
 
+The stored results are a snapshot of the folder: all changes up to one instant are committed together.
 diloco-agent embeds this module, so it may not import the rest of the package."""
 from __future__ import annotations
 
 import enum
 import hashlib
+import math
 import os
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from typing import NamedTuple
 
 FILE, LOST, REFUSED = "F", "L", "R"  # The kinds of entries. Their tombstones are in lower case.
 EMPTY = hashlib.sha256().hexdigest()
-STILL_SECONDS = 1.0  # A closed file is whole after so long at rest.
-OPEN_SECONDS = 30.0  # The same for one that is open for writing. A log that grows is stored this often.
-RESTLESS_SECONDS = 120.0  # Then a file that has not held still is reported.
-GROWN_SECONDS = 600.0  # A file that has only grown for so long is a log, even if it began anew.
+SURVIVAL_SECONDS = 1.0  # A failure closes files too. So a closed file is whole only if the script runs on for so long.
+QUIET_SECONDS = 2.0  # A snapshot waits for such a pause between two files, so that it has whole checkpoints,
+WAIT_SECONDS = 15.0  # but only so long. Files that stay open are stored this often.
+SAVE_SECONDS = 600.0  # A large save may take so long if nothing waits behind it.
+LARGE_BYTES = 4 << 20
 RETRY_SECONDS, RETRIES_MAX = 60.0, 20  # So many refused files are tried again in one pass.
 REPORTS_MAX = 1000
 NAME_BYTES_MAX = 319
 OTHERS = "a further number of files"
+OPEN, CUT = "it was open for writing", "its script failed or was killed as it wrote the file, or just after"
+UNSENT, WRITING = "its upload has not finished", "it is still being written"
 
 
 class Urgency(enum.IntEnum):
@@ -26,7 +31,6 @@ class Urgency(enum.IntEnum):
     NONE = 0
     HANDOVER = 1  # Another learner waits to become the main one.
     ENDED = 2  # The script has ended.
-    DIED = 3  # It has failed or was killed, perhaps while it was saving.
 
 
 class Entry(NamedTuple):
@@ -71,8 +75,8 @@ class Change(NamedTuple):
     """A file that differs from what the pod has stored or downloaded."""
     stamp: Stamp
     since: float  # When it first differed.
-    stamp_since: float
-    growing_since: float
+    stamp_since: float  # When it was last written or closed.
+    changed: int  # Its ctime, which orders the changes that one scan has found.
 
 
 def printable(text: str) -> str:
@@ -81,8 +85,12 @@ def printable(text: str) -> str:
     return os.fsdecode(os.fsencode(escaped)[:NAME_BYTES_MAX])
 
 
+def _folders(name: str) -> set[str]:
+    return {name[:at + 1] for at, letter in enumerate(name) if letter == "/"}
+
+
 class Plan:
-    """One pod's knowledge. `entries` and `held` outlast a restart of its container."""
+    """One pod's knowledge. `entries`, `held` and `whole` outlast a restart of its container."""
 
     def __init__(self, writer: str) -> None:
         self.writer = writer
@@ -90,6 +98,11 @@ class Plan:
         self.held: dict[str, Held] = {}
         self.found: dict[str, Stamp] = {}
         self.changes: dict[str, Change] = {}
+        self.opened: dict[str, float] = {}  # Since when each file has been open for writing.
+        self.whole: dict[str, Stamp] = {}  # The changes that the script is known to have finished.
+        self.cut: dict[str, Stamp] = {}  # Those that its failure may have interrupted.
+        self.interrupted: set[str] | None = None  # What was open at the notice, whose handler may just exit.
+        self.stepped = -math.inf  # When the pod's learner last took a step.
         self.unusable: dict[str, str] = {}  # What the last scan could not take as a file, and why.
         self.refused: dict[str, tuple[str, float]] = {}  # Why, and when to try again.
         self.unfetched: dict[str, str] = {}
@@ -101,14 +114,32 @@ class Plan:
         entry = self.entries.get((kind, name))
         return entry if entry is not None and entry.kind == kind else None
 
-    def observe(self, found: dict[str, Stamp], unusable: dict[str, str], now: float) -> None:
-        earlier, self.changes, self.found, self.unusable = self.changes, {}, found, unusable
-        for name, stamp in found.items():
-            if name not in self.held or self.held[name].stamp != stamp:
-                last = earlier.get(name, Change(stamp, now, now, now))
-                has_grown = stamp.inode == last.stamp.inode and stamp.size > last.stamp.size
-                self.changes[name] = last if stamp == last.stamp else Change(
-                    stamp, last.since, now, last.growing_since if has_grown else now)
+    def is_stored_open(self, name: str) -> bool:
+        entry = self.entry(FILE, name)
+        return entry is not None and (entry.reason, entry.writer) == (OPEN, self.writer)
+
+    def differs(self, name: str, stamp: Stamp) -> bool:
+        return name not in self.held or self.held[name].stamp != stamp
+
+    def observe(self, found: dict[str, tuple[Stamp, int]], opened: set[str], now: float, has_failed: bool) -> None:
+        """Take in a scan: each file's stamp and ctime, and whether a process of the script has failed since."""
+        earlier, self.changes, self.found = self.changes, {}, {name: row[0] for name, row in found.items()}
+        for name, (stamp, changed) in found.items():
+            if self.differs(name, stamp) or (self.is_stored_open(name) and name not in opened):
+                last = earlier.get(name, Change(stamp, now, now, changed))
+                is_same = stamp == last.stamp and name not in self.opened
+                self.changes[name] = last if is_same else Change(stamp, last.since, now, changed)
+                is_renamed = changed > stamp.modified and name not in self.opened and not self.is_stored_open(name)
+                has_survived = is_same and not has_failed and now - last.stamp_since >= SURVIVAL_SECONDS
+                if name in (self.interrupted or ()) and name in self.held and stamp.size < self.held[name].stamp.size:
+                    self.cut[name] = stamp
+                if name not in opened and self.cut.get(name) != stamp and (has_survived or is_renamed):
+                    self.whole[name] = stamp
+                elif has_failed and self.whole.get(name) != stamp:
+                    self.cut[name] = stamp
+        self.opened = {name: self.opened.get(name, now) for name in opened}
+        self.whole = {name: stamp for name, stamp in self.whole.items() if name in self.changes}
+        self.cut = {name: stamp for name, stamp in self.cut.items() if self.found.get(name) == stamp}
         self.refused = {name: why for name, why in self.refused.items() if name in found}
         self.unfetched = {name: why for name, why in self.unfetched.items() if self.entry(FILE, name)}
 
@@ -134,25 +165,61 @@ class Plan:
 
     # --- uploads ---
 
-    def is_whole(self, name: str, is_open: bool, now: float, urgency: Urgency) -> bool:
-        """Return whether the script has finished saving. Otherwise only what it appends may be stored."""
-        change = self.changes[name]
-        return (urgency >= (Urgency.ENDED if is_open else Urgency.HANDOVER)
-                or now - change.stamp_since >= (OPEN_SECONDS if is_open else STILL_SECONDS)
-                or now - change.growing_since >= GROWN_SECONDS)
+    def may_replace(self, stored: Entry, now: float, is_small: bool) -> bool:
+        """Return whether an unfinished file may replace a version that it does not extend.
 
-    def may_append(self, name: str, now: float, urgency: Urgency) -> bool:
-        return urgency > Urgency.NONE or now - self.changes[name].since >= OPEN_SECONDS
+        A save in progress may not. A file that is kept open may: if it was stored so, or while training goes on."""
+        since = self.opened.get(stored.name, now)
+        return now - since >= WAIT_SECONDS and (
+            stored.reason == OPEN or (is_small and self.stepped - since >= WAIT_SECONDS))
+
+    def has_grown(self, name: str) -> bool:
+        held, stamp = self.held.get(name), self.found[name]
+        return held is not None and stamp.inode == held.stamp.inode and stamp.size > held.stamp.size
+
+    def last_save(self) -> set[str]:
+        """Return the large files and their new folders, if all other changes came before and so can do without them."""
+        large = {name for name, change in self.changes.items() if change.stamp.size > LARGE_BYTES
+                 and name not in self.refused and not self.is_stored_open(name)}
+        if not large or self.gone():
+            return set()
+        known = {"results/", *(folder for name in self.held for folder in _folders(name))}
+        new = {name: _folders(name) - known for name in self.changes}
+        # A folder that also has an open log is more than this save.
+        folders = {folder for name in large for folder in new[name]} - {
+            folder for name in self.opened.keys() - large for folder in new.get(name, ())}
+        save = large | {name for name in self.changes if new[name] & folders}
+        first = min((self.changes[name].since, self.changes[name].changed) for name in save)
+
+        def may_go_first(name: str, change: Change) -> bool:
+            if name in self.opened:
+                return change.changed < first[1] or self.has_grown(name)
+            # A new folder may have been renamed, which the ctimes of its files do not show.
+            return (change.stamp_since, math.inf if new[name] else change.changed) < first
+
+        return save if all(may_go_first(name, self.changes[name]) for name in self.changes.keys() - save) else set()
 
     def uploads(self, now: float, urgency: Urgency) -> list[str]:
-        """Return the files that have changed or that the syncer has lost, the smallest first."""
-        names = [name for name, change in self.changes.items()
-                 if now - change.stamp_since >= STILL_SECONDS or self.may_append(name, now, urgency)]
-        names += [name for kind, name in self.entries if kind == LOST and self.lost_version(name)]
-        retries = sorted((self.refused[name][1], name) for name in names if name in self.refused)
-        again = {name for due, name in retries[:RETRIES_MAX] if urgency > Urgency.NONE or due <= now}
-        return sorted((name for name in names if name not in self.refused or name in again),
+        """Return the changed files, the smallest first. Refused ones wait, unless a deletion may depend on them."""
+        retries = sorted((due, name) for name, (_, due) in self.refused.items() if name in self.changes)
+        again = self.refused if self.gone() else {name for due, name in retries[:RETRIES_MAX] if urgency or due <= now}
+        return sorted((name for name in self.changes if name not in self.refused or name in again),
                       key=lambda name: (self.found[name].size, name))
+
+    def is_due(self, now: float) -> bool:
+        """Return whether to take a snapshot of the whole folder."""
+        save = self.last_save()
+        changes = {name: self.changes[name] for name in self.uploads(now, Urgency.NONE)}
+        if now - min((one.since for one in changes.values()), default=now) >= (SAVE_SECONDS if save else WAIT_SECONDS):
+            return True
+        return bool(changes.keys() - self.opened.keys() or self.gone()) and all(
+            self.is_stored_open(name) or (now - one.stamp_since >= 2 * QUIET_SECONDS if name in save else
+                                          now - one.since >= QUIET_SECONDS and name not in self.opened)
+            for name, one in changes.items())
+
+    def lost(self, now: float) -> list[str]:
+        return [name for kind, name in self.entries
+                if kind == LOST and self.lost_version(name) and self.refused.get(name, ("", now))[1] <= now]
 
     def lost_version(self, name: str) -> int:
         """Return the time under which the pod stores its unchanged copy of a lost file again, or 0 if it has none.
@@ -164,42 +231,16 @@ class Plan:
         stored = lost.stored if held.hash == lost.hash else held.stored
         return stored if stored > (slot.stored if slot else 0) else 0
 
-    def retry_soon(self) -> None:
-        self.refused = {name: (reason, 0.0) for name, (reason, _) in self.refused.items()}
-
     # --- removals ---
 
     def gone(self) -> list[str]:
-        return [name for name in self.held if name not in self.found and not self._is_hidden(name)]
-
-    def _is_hidden(self, name: str) -> bool:
-        return name in self.unusable or any(name.startswith(folder) for folder in self.unusable
-                                            if folder.endswith("/"))
+        return [name for name in self.held
+                if name not in self.found and not {name, *_folders(name)} & self.unusable.keys()]
 
     def removable(self, name: str) -> Entry | None:
         """Return the stored version that a deletion here removes. One that the script never saw stays."""
         latest = self.entry(LOST, name) or self.entry(FILE, name)
         return latest if latest is not None and self.has_seen(latest) else None
-
-    def successors(self) -> dict[str, str]:
-        """Pair deleted files with the unsent ones that seem to replace them. Their stored copies stay until then.
-
-        A renamed file has its old inode. Any other new file stands for the deleted one of the nearest size."""
-        gone, pairs = {name: self.held[name].stamp for name in self.gone()}, {}
-        renamed = {stamp: name for name, stamp in gone.items()}
-        for name, change in self.changes.items():
-            if (old := renamed.pop(change.stamp, None)) is not None:
-                pairs[old] = name
-                del gone[old]
-        new = sorted(((change.stamp.size, name) for name, change in self.changes.items()
-                      if name not in self.held), reverse=True)
-        taken = set(pairs.values())
-        for size, name in new[:REPORTS_MAX]:
-            if gone and name not in taken:
-                old = min((abs(stamp.size - size), other) for other, stamp in gone.items())[1]
-                pairs[old] = name
-                del gone[old]
-        return pairs
 
     # --- downloads ---
 
@@ -221,15 +262,13 @@ class Plan:
 
     # --- reports ---
 
-    def problems(self, now: float) -> dict[str, str]:
+    def problems(self, now: float, lacking: Container[str] = ()) -> dict[str, str]:
         """Return why each file is not stored as the script has it."""
-        found = {name: "it keeps changing: write it under another name, and rename it"
-                 for name, change in self.changes.items() if now - change.since >= RESTLESS_SECONDS}
+        found = {name: WRITING if now - change.since > SAVE_SECONDS and name in self.opened else UNSENT
+                 for name, change in self.changes.items() if change.stamp.size > LARGE_BYTES or name in lacking}
         found.update({**self.unfetched, **self.unusable})
         # The index already names a lost file that could not be stored again.
         found.update({name: why for name, (why, _) in self.refused.items() if name in self.changes})
-        found.update({old: "it was deleted, but stays until its successor is stored"
-                      for old, new in self.successors().items() if new in found})
         listed = {printable(name): printable(found[name])[:199] for name in sorted(found)[:REPORTS_MAX]}
         return {**listed, OTHERS: "too many were refused to name them all"} if len(found) > REPORTS_MAX else listed
 
@@ -240,6 +279,7 @@ class Plan:
         known = {entry.name: entry for entry in self.entries.values() if entry.kind == REFUSED}
         own = {name for name, entry in known.items() if entry.writer == self.writer}
         unsent = {printable(name) for name in (*self.changes, *self.gone())} if own else set()
-        return [Entry(REFUSED, writer=self.writer, reason=problems.get(name, ""), name=name)
+        return [Entry(REFUSED, writer=self.writer, reason=problems.get(name, ""), name=name,
+                      size=int(problems.get(name) == UNSENT))
                 for name in sorted((own - unsent) | problems.keys())
                 if name not in known or (name in own and known[name].reason != problems.get(name))]

@@ -12,6 +12,9 @@ are written after training. Its arguments are the pod's folder and the name of t
       wanted        asks for them
       main          has the process ID of a learner that the job has made its main one, and a number for that term
       current       has the same once the folder is current
+      step          changes while a learner trains
+      notice        exists once the pod has had SIGTERM
+      PID.process   stands for a process of the script, and says "ended" or "failed" once it shuts down
 
 When the script has ended, its exit code arrives on standard input."""
 from __future__ import annotations
@@ -20,6 +23,7 @@ import contextlib
 import io
 import math
 import os
+import resource
 import select
 import sys
 import threading
@@ -36,8 +40,14 @@ SCAN_SECONDS, SIGN_SECONDS = 1.0, 0.1
 RENEW_SECONDS = 2.0
 CHANGING_SECONDS = 30.0  # The interval for the log.
 PAUSE_SECONDS_MAX = 10.0
-REST = 4  # The pause after a pass, in multiples of its duration.
+REST = 4  # The pause after a pass, in multiples of its CPU time.
 LAST_SECONDS = 20.0  # How long an unreachable syncer delays the container's end, unless results would be lost.
+
+
+def _is_running(pid: str) -> bool:
+    with contextlib.suppress(OSError):
+        return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b") ")[2][:1] != b"Z"
+    return False
 
 
 class Lease:
@@ -122,16 +132,36 @@ class Pod:
 
     def __init__(self, folder: Path, log_name: str) -> None:
         self._folder, self._signs, self._client = folder, folder / "signs", Client(patience=5 * SCAN_SECONDS)
-        self._results = Results(folder, self._client, ".".join(log_name.split(".")[:-3]))
+        self._results = Results(folder, self._client, ".".join(log_name.split(".")[:-3]), self._has_failed)
         self._logs, self._lease = Logs(folder / "logs" / log_name, self._client), Lease(self._results.plan.writer)
         self._is_ready, self._is_partial, self._term, self._due = False, False, "", 0.0
+        self._has_ended_well, self._step_ns = False, 0
+        self._was_killed = len(list(folder.glob("logs/*.log"))) > 1  # An earlier start has left its log.
+        self.code: int | None = None
+
+    def _has_failed(self) -> bool:
+        """A launcher may outlive a failed process for long, so the exit code alone comes too late."""
+        plan, has_failed, self._was_killed = self._results.plan, self._was_killed, False
+        with contextlib.suppress(OSError):
+            if (step_ns := (self._signs / "step").stat().st_mtime_ns) != self._step_ns:
+                plan.stepped, self._step_ns = time.monotonic(), step_ns
+        if plan.interrupted is None and (self._signs / "notice").exists():
+            plan.interrupted = set(plan.opened)
+        if self.code is None and select.select([sys.stdin], [], [], 0)[0]:
+            self.code = int(sys.stdin.read() or 1)
+        for sign in self._signs.glob("*.process"):
+            is_running, word = _is_running(sign.stem), sign.read_text()
+            if word or not is_running:
+                sign.unlink()
+                self._has_ended_well = word == "ended"
+                has_failed |= word == "failed" or (not word and self.code != 0)
+        return has_failed or self.code not in (None, 0, 143 if self._has_ended_well else 0)
 
     def _wanted_term(self) -> str:
         """A trainer that dies cannot take back its sign."""
-        with contextlib.suppress(OSError, ValueError):
+        with contextlib.suppress(OSError):
             term = (self._signs / "main").read_text()
-            os.kill(int(term.partition(" ")[0]), 0)
-            return term
+            return term if _is_running(term.partition(" ")[0]) else ""
         return ""
 
     def _fetch_all(self) -> None:
@@ -163,7 +193,7 @@ class Pod:
 
     def turn(self) -> float:
         """Do what is due, and return the seconds until the next turn."""
-        began = time.monotonic()
+        began, used = time.monotonic(), time.process_time()
         try:
             with contextlib.suppress(FileNotFoundError):  # A file was replaced during its download.
                 self._answer()
@@ -171,7 +201,7 @@ class Pod:
                 self._results.store()
                 self._logs.store(None)
                 self._report_to_old_syncer()
-                pause = min(max(SCAN_SECONDS, REST * (time.monotonic() - began)), PAUSE_SECONDS_MAX)
+                pause = min(max(SCAN_SECONDS, REST * (time.process_time() - used)), PAUSE_SECONDS_MAX)
                 self._due = time.monotonic() + pause
         except UnsupportedError as error:
             replace_text(self._folder / "ready", str(error))
@@ -180,21 +210,21 @@ class Pod:
             return PAUSE_SECONDS_MAX if isinstance(error, RefusedError) else SCAN_SECONDS
         return SIGN_SECONDS
 
-    def end(self, code: int) -> None:
+    def end(self) -> None:
         """The log comes first, since a preemption may leave little time."""
         results, self._client.patience, is_reachable = self._results, LAST_SECONDS, True
+        results.scan()  # This reads the exit code.
         try:
-            self._logs.store(code)
+            self._logs.store(self.code)
         except OSError as error:
             is_reachable = isinstance(error, RefusedError)
-            if code == 0:  # Otherwise the last line of the output must stay the script's error.
+            if self.code == 0:  # Otherwise the last line of the output must stay the script's error.
                 print(f"diloco: the end of this log is not stored: {error}", file=sys.stderr)
         self._client.patience = 6 * LAST_SECONDS
         self._client.close()
-        results.scan()
         try:
             if is_reachable or results.plan.changes:
-                results.flush(Urgency.ENDED if code in (0, 143) else Urgency.DIED)
+                results.flush(Urgency.ENDED)
                 self._report_to_old_syncer()
         except OSError as error:
             print(f"error diloco: {len(results.plan.changes)} result files are not stored: {error}", file=sys.stderr)
@@ -202,7 +232,9 @@ class Pod:
 
 
 def main() -> None:
+    with contextlib.suppress(OSError, ValueError):  # A snapshot keeps its large files open.
+        resource.setrlimit(resource.RLIMIT_NOFILE, resource.getrlimit(resource.RLIMIT_NOFILE)[1:] * 2)
     pod, pause = Pod(Path(sys.argv[1]), sys.argv[2]), 0.0
     while not select.select([sys.stdin], [], [], pause)[0]:
         pause = pod.turn()
-    pod.end(int(sys.stdin.read() or 1))
+    pod.end()
