@@ -8,20 +8,23 @@
 #define DL_NS_PER_SECOND INT64_C(1000000000)
 #define DL_NS_PER_MS INT64_C(1000000)
 
+static inline int64_t dl_clock_ns(clockid_t clock)
+{
+    struct timespec now = {0};
+    clock_gettime(clock, &now);
+    return (int64_t)now.tv_sec * DL_NS_PER_SECOND + now.tv_nsec;
+}
+
 /* Nanoseconds that only grow, unaffected by clock steps. */
 static inline int64_t dl_now_ns(void)
 {
-    struct timespec now;
-    clock_gettime(CLOCK_MONOTONIC, &now);
-    return (int64_t)now.tv_sec * DL_NS_PER_SECOND + now.tv_nsec;
+    return dl_clock_ns(CLOCK_MONOTONIC);
 }
 
 /* Nanoseconds since 1970, for people and files only. */
 static inline int64_t dl_wall_ns(void)
 {
-    struct timespec now;
-    clock_gettime(CLOCK_REALTIME, &now);
-    return (int64_t)now.tv_sec * DL_NS_PER_SECOND + now.tv_nsec;
+    return dl_clock_ns(CLOCK_REALTIME);
 }
 
 #endif

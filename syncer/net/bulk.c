@@ -11,13 +11,14 @@
 
 #define SHARED_NS_MIN 250000.0         /* The work that other threads would take over. Waking one takes about 50 us. */
 #define MEASURED_BYTES_MIN (16u << 10) /* With less than a record, the time is that of the calls. */
+#define TRUSTED_BYTES_MIN (1u << 20)   /* The first tasks also pay for page faults. */
 
 struct batch {
     sy_bulk_fn *fn;
     const struct sy_bulk_task *tasks;
     struct {
         uint64_t bytes;
-        int64_t ns;
+        int64_t ns, cpu_ns;
         uint32_t thread;
     } results[SY_BULK_TASKS_MAX];
 };
@@ -25,8 +26,9 @@ struct batch {
 static void run_task(void *context, uint32_t task, uint32_t thread)
 {
     struct batch *batch = context;
-    int64_t began_ns = dl_now_ns();
+    int64_t began_ns = dl_now_ns(), began_cpu_ns = dl_clock_ns(CLOCK_THREAD_CPUTIME_ID);
     batch->results[task].bytes = batch->fn(batch->tasks[task].context, began_ns + SY_BULK_TASK_NS);
+    batch->results[task].cpu_ns = dl_clock_ns(CLOCK_THREAD_CPUTIME_ID) - began_cpu_ns;
     batch->results[task].ns = dl_now_ns() - began_ns;
     batch->results[task].thread = thread;
 }
@@ -38,7 +40,8 @@ static bool pays_for_threads(const struct sy_bulk *bulk, const struct sy_bulk_ta
         total += tasks[i].bytes;
         largest = DL_MAX(largest, tasks[i].bytes);
     }
-    return bulk->threads > 1 && (double)(total - largest) * bulk->ns_per_byte >= SHARED_NS_MIN;
+    return bulk->threads > 1 && bulk->bytes >= TRUSTED_BYTES_MIN &&
+           (double)(total - largest) * bulk->ns_per_byte >= SHARED_NS_MIN;
 }
 
 static bool has_pool(struct sy_bulk *bulk)
@@ -56,13 +59,14 @@ static bool has_pool(struct sy_bulk *bulk)
     return bulk->pool != NULL;
 }
 
-/* A task can be delayed but not hastened, so the estimate falls at once and rises slowly. */
-static void measure(struct sy_bulk *bulk, uint64_t bytes, int64_t ns)
+/* A task can be delayed but not hastened, so the estimate falls at once and rises slowly. It counts CPU time,
+ * because more threads do not help one that waits for a processor. */
+static void measure(struct sy_bulk *bulk, uint64_t bytes, int64_t ns, int64_t cpu_ns)
 {
     if (bytes >= MEASURED_BYTES_MIN) {
         bulk->bytes += bytes;
         bulk->task_ns += ns;
-        double cost = (double)ns / (double)bytes;
+        double cost = (double)cpu_ns / (double)bytes;
         bulk->ns_per_byte = bulk->ns_per_byte > 0 ? DL_MIN(cost, 1.05 * bulk->ns_per_byte) : cost;
     }
 }
@@ -90,7 +94,7 @@ void sy_bulk_run(struct sy_bulk *bulk, sy_bulk_fn *fn, const struct sy_bulk_task
         }
     }
     for (uint32_t i = 0; i < count; i++) {
-        measure(bulk, batch.results[i].bytes, batch.results[i].ns);
+        measure(bulk, batch.results[i].bytes, batch.results[i].ns, batch.results[i].cpu_ns);
     }
 }
 

@@ -13,13 +13,6 @@
 
 #define QUEUED_SHARE_MAX 0.1 /* A thread that waits longer for a core lacks one. */
 
-static int64_t cpu_ns(clockid_t clock)
-{
-    struct timespec time = {0};
-    clock_gettime(clock, &time);
-    return time.tv_sec * DL_NS_PER_SECOND + time.tv_nsec;
-}
-
 /* How long this thread has waited for a core, which includes throttling by a CPU limit. 0: unknown. */
 static int64_t queued_ns(void)
 {
@@ -55,14 +48,14 @@ void sy_cpu_tick(struct sy_server *server)
     }
     const struct sy_bulk *bulk = sy_sockets_bulk(server->sockets);
     struct sy_cpu_sample now = {.at_ns = server->now_ns,
-                                .process_ns = cpu_ns(CLOCK_PROCESS_CPUTIME_ID),
+                                .process_ns = dl_clock_ns(CLOCK_PROCESS_CPUTIME_ID),
                                 .queued_ns = queued_ns(),
                                 .bytes = server->counters.bytes_in + server->counters.bytes_out,
                                 .join_bytes = server->counters.join_bytes,
                                 .tls_bytes = bulk->bytes,
                                 .tls_ns = bulk->task_ns,
                                 .has_merged = last->has_merged};
-    now.network_ns = cpu_ns(CLOCK_THREAD_CPUTIME_ID) + now.queued_ns + bulk->waited_ns;
+    now.network_ns = dl_clock_ns(CLOCK_THREAD_CPUTIME_ID) + now.queued_ns + bulk->waited_ns;
     if (last->at_ns != 0) {
         sy_core_on_cpu(server->core, use_between(last, &now, bulk));
     }

@@ -77,7 +77,7 @@ def test_large_transfers_use_threads(build):
 def test_a_small_job_keeps_one_thread(build):
     with Ensemble(build, manifest(TEXT, training={"tokenBudget": 10**9}, syncer={"shards": 2}), tls=True) as e:
         for shard in range(e.shards):
-            e.start_syncer(shard, prefix=machine(e, 8))
+            e.start_syncer(shard, prefix=machine(e, 8, TLS_SECONDS=2e-9))
         learners = [e.start_learner(learner, prefix=machine(e, 8)) for learner in range(2)]
         e.wait(lambda: all(merged(e, n, shard) >= 4 for n in range(2) for shard in range(2)), 60, "rounds")
         check([network_threads(learner) for learner in learners] == [1, 1], "a learner has several network threads")

@@ -1,5 +1,6 @@
 /* Batches of transfers: when they get threads, and that each task runs once. */
 #include <pthread.h>
+#include <unistd.h>
 
 #include "common/clock.h"
 #include "syncer/net/bulk.h"
@@ -25,7 +26,7 @@ static uint64_t run_job(void *context, int64_t until_ns)
 /* Returns whether a pool was started for `count` tasks of `bytes` each. */
 static bool starts_pool(uint32_t threads, uint32_t count, uint64_t bytes)
 {
-    struct sy_bulk bulk = {.threads = threads, .ns_per_byte = 2};
+    struct sy_bulk bulk = {.threads = threads, .ns_per_byte = 2, .bytes = MIB};
     struct job jobs[SY_BULK_TASKS_MAX] = {0};
     struct sy_bulk_task tasks[SY_BULK_TASKS_MAX];
     for (uint32_t i = 0; i < count; i++) {
@@ -56,4 +57,26 @@ static void test_only_large_batches_get_threads(void)
     CU_ASSERT_TRUE(starts_pool(2, 2, 125000));
 }
 
-UNIT_MAIN("bulk", {"only large batches get threads", test_only_large_batches_get_threads})
+/* Each batch is small, and its thread loses the processor for far longer than waking another one takes. */
+static uint64_t stall(void *context, int64_t until_ns)
+{
+    (void)until_ns;
+    usleep(20000);
+    return *(const uint64_t *)context;
+}
+
+static void test_a_stalled_task_starts_no_pool(void)
+{
+    for (uint64_t moved = 16384; moved <= MIB; moved *= 64) {
+        struct sy_bulk bulk = {.threads = 2};
+        const struct sy_bulk_task tasks[] = {{&moved, 16384}, {&moved, 16384}};
+        for (uint32_t batch = 0; batch < 3; batch++) {
+            sy_bulk_run(&bulk, stall, tasks, 2);
+        }
+        CU_ASSERT_PTR_NULL(bulk.pool);
+        sy_bulk_release(&bulk);
+    }
+}
+
+UNIT_MAIN("bulk", {"only large batches get threads", test_only_large_batches_get_threads},
+          {"a stalled task starts no pool", test_a_stalled_task_starts_no_pool})
