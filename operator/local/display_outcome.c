@@ -1,6 +1,7 @@
 /* Shows the changes of the run's outcome: new warnings and trouble become events, and the first syncer gets the record
  * for its dashboard. It also reads the file in which the Python package leaves warnings, one per line, for processes
  * that have no connection to a syncer. */
+#include <assert.h>
 #include <string.h>
 #include <unistd.h>
 
@@ -57,21 +58,7 @@ void op_display_read_warnings(struct op_supervisor *s)
     }
 }
 
-/* A text that is too long for one event continues in the next, since the remedy comes last. Each
- * part names its site. */
-static void add_events(struct op_supervisor *s, const struct dl_warning *warning)
-{
-    char part[DL_WIRE_WARNING_MAX], line[DL_WARNING_LINE_MAX];
-    size_t room = OP_EVENT_TEXT_MAX - 1 - strlen(dl_warning_line(warning->site, "", line));
-    for (const char *rest = warning->text; *rest != 0;) {
-        size_t length = strnlen(rest, room);
-        const char *space = rest[length] != 0 ? memrchr(rest, ' ', length) : NULL;
-        length = space != NULL ? (size_t)(space - rest) + 1 : length;
-        snprintf(part, sizeof part, "%.*s", (int)length, rest);
-        op_events_add(&s->events, s->now_ns, "warning", "", "%s", dl_warning_line(warning->site, part, line));
-        rest += length;
-    }
-}
+static_assert(DL_WARNING_LINE_MAX <= OP_EVENT_TEXT_MAX, "a warning is one event");
 
 /* Findings of the audit that come with the job's end are left to the run's last lines. */
 static void show_warnings(struct op_supervisor *s)
@@ -82,7 +69,8 @@ static void show_warnings(struct op_supervisor *s)
         if (warning->is_audit && view->status.phase >= DL_STATUS_FINISHING) {
             continue;
         }
-        add_events(s, warning);
+        char line[DL_WARNING_LINE_MAX];
+        op_events_add(&s->events, s->now_ns, "warning", "", "%s", dl_warning_line(warning->site, warning->text, line));
         if (s->display->terminal.is_terminal) { /* The live view keeps only the latest events, and cuts them. */
             op_outcome_say_warning(warning, &s->display->terminal);
         }

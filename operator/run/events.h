@@ -9,8 +9,8 @@
 #include "common/err.h"
 #include "operator/run/rundir.h"
 
-#define OP_EVENTS_MAX 1024 /* Kept in memory: the newest. The file has all. */
-#define OP_EVENT_TEXT_MAX 256
+#define OP_EVENTS_MAX 1024    /* Kept in memory: the newest. The file has all. */
+#define OP_EVENT_TEXT_MAX 768 /* Holds a whole warning. */
 
 struct op_event {
     double seconds; /* Since the run began. */
