@@ -9,9 +9,7 @@
 #include "common/text/record.h"
 
 #define NEVER_TRAINED_MAX 0.01 /* Share of the items. */
-#define FINAL_RATE_MAX 0.2     /* Share of the peak. Common schedules end at 0.1 or less. */
-#define RATE_CHANGE_MIN 0.01   /* Share of the peak. */
-#define LATE_DECAY_MIN 0.4     /* A schedule that has levelled off makes less of its decay in the second half. */
+#define FACTOR_RATIO_MAX 1.05  /* Between two learners. */
 #define ZERO_STEPS_MAX 0.02    /* Share of all steps. */
 #define ZERO_STEPS_PER_START 4 /* A warm-up begins at zero, and a decay ends there. */
 #define RECENT_SHARE 20        /* Rates count if they were reported within this fraction of the budget. */
@@ -44,7 +42,7 @@ void sy_audit_on_join(struct sy_audit *audit, uint32_t learner, uint64_t nonce)
     own->id = learner;
     own->has_joined = true;
     own->nonce = nonce;
-    own->steps = own->zero_steps = 0;
+    own->steps = own->zero_steps = own->scores = 0;
     own->moments = DL_ORIGIN_NONE;
 }
 
@@ -115,11 +113,19 @@ static void on_rate(struct sy_audit *audit, const struct sy_audit_job *job, stru
     own->zero_steps = entry->c;
     own->rate = rate;
     own->rate_tokens = DL_MAX(job->tokens, UINT64_C(1));
-    own->is_paced = strcmp(entry->text, "paced") == 0;
     own->is_adrift = strcmp(entry->text, "adrift") == 0;
-    bool is_first = audit->peak_rate == 0;
     audit->peak_rate = fmax(audit->peak_rate, peak);
-    audit->middle_rate = is_first || job->tokens <= job->token_budget / 2 ? rate : audit->middle_rate;
+}
+
+static void on_plateau(struct sy_audit *audit, struct sy_audit_learner *own, const struct dl_tape_entry *entry)
+{
+    own->scores = entry->b;
+    own->factor = rate_of(entry->a);
+    for (uint32_t i = 0; i < DL_SPEC_LEARNERS_MAX && own->scores > 0; i++) {
+        const struct sy_audit_learner *other = &audit->learners[i];
+        audit->rates_differ |= other != own && other->scores == own->scores &&
+                               fmax(other->factor, own->factor) > FACTOR_RATIO_MAX * fmin(other->factor, own->factor);
+    }
 }
 
 static void on_lost(struct sy_audit *audit, uint32_t learner, const char *text)
@@ -167,6 +173,8 @@ void sy_audit_on_entry(struct sy_audit *audit, const struct sy_audit_job *job, u
 {
     if (strcmp(entry->kind, SY_AUDIT_KIND "rate") == 0) {
         on_rate(audit, job, &audit->learners[learner], entry);
+    } else if (strcmp(entry->kind, SY_AUDIT_KIND "plateau") == 0) {
+        on_plateau(audit, &audit->learners[learner], entry);
     } else if (strcmp(entry->kind, SY_AUDIT_KIND "pass") == 0) {
         audit->items = entry->a;
     } else if (strcmp(entry->kind, SY_AUDIT_KIND "lost") == 0) {
@@ -193,8 +201,7 @@ static void judge_data(const struct sy_audit_job *job, struct dl_audit *out)
     }
 }
 
-/* A constant rate is fine, and so is one that has levelled off. One that is still moving was cut short. Before
- * the end, only a learner can tell, by the length of its scheduler. */
+/* Each learner judges its own rate, but only the syncer sees two of them. */
 static void judge_rate(const struct sy_audit *audit, const struct sy_audit_job *job, struct dl_audit *out)
 {
     const struct sy_audit_learner *last = fastest(audit, job);
@@ -202,19 +209,13 @@ static void judge_rate(const struct sy_audit *audit, const struct sy_audit_job *
         return;
     }
     out->final_rate = last->rate / audit->peak_rate;
-    double late_decay = (audit->middle_rate - last->rate) / audit->peak_rate;
-    bool is_falling = late_decay >= RATE_CHANGE_MIN && late_decay >= LATE_DECAY_MIN * (1 - out->final_rate);
-    bool is_spent = job->token_budget > 0 && job->tokens >= job->token_budget;
-    if (is_spent && !last->is_paced && is_falling && out->final_rate > FINAL_RATE_MAX) {
+    if (audit->rates_differ) {
         WARN(out, DL_AUDIT_RATE,
-             "the learning rate ended at %.0f %% of its peak and was still falling, so its schedule may be longer than "
-             "the job: loop over learner.epochs(n), or compute the rate from learner.progress",
-             100 * out->final_rate);
+             "ReduceLROnPlateau has given the learners different learning rates, because each scores its own weights: "
+             "use a schedule that needs no score, such as CosineAnnealingLR");
     } else if (last->is_adrift) {
         WARN(out, DL_AUDIT_RATE,
-             "the learning rate schedule of learner %u will not end with the budget: loop over learner.epochs(n), or "
-             "compute the rate from learner.progress",
-             last->id);
+             "the learning rate of learner %u does not follow the job: compute it from learner.progress", last->id);
     }
 }
 
@@ -319,7 +320,7 @@ void sy_audit_judge(const struct sy_audit *audit, const struct sy_audit_job *job
 static const struct dl_record_field audit_record = DL_TABLE(
     DL_VALUE("items", items),
     DL_VALUE("peakRate", peak_rate),
-    DL_VALUE("middleRate", middle_rate),
+    DL_VALUE("ratesDiffer", rates_differ),
     DL_VALUE("pastSteps", past_steps),
     DL_VALUE("pastZeroSteps", past_zero_steps),
     DL_VALUE("restarts", restarts),
@@ -343,7 +344,6 @@ static const struct dl_record_field learner_record = DL_TABLE(
     DL_VALUE("moments", moments),
     DL_VALUE("rate", rate),
     DL_VALUE("rateTokens", rate_tokens),
-    DL_VALUE("paced", is_paced),
     DL_VALUE("adrift", is_adrift));
 #undef DL_RECORD
 /* clang-format on */

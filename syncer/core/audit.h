@@ -25,8 +25,9 @@ struct sy_audit_learner {
     uint32_t moments;           /* enum dl_origin, as that process was counted. */
     double rate;
     uint64_t rate_tokens; /* The job's tokens when `rate` was reported. */
-    bool is_paced;        /* Its schedule is known to follow the job. */
-    bool is_adrift;       /* Its schedule is known not to. */
+    bool is_adrift;       /* It has found that its rate does not follow the job. */
+    uint64_t scores;      /* That its ReduceLROnPlateau has seen, */
+    double factor;        /* and the share of the first rate that is left. Neither is saved. */
 };
 
 struct sy_audit_file {
@@ -37,7 +38,8 @@ struct sy_audit_file {
 
 struct sy_audit {
     uint64_t items; /* In a pass, as a learner has reported it; 0: none has. */
-    double peak_rate, middle_rate;
+    double peak_rate;
+    bool rates_differ;                    /* Two learners had different factors after as many scores. */
     uint64_t past_steps, past_zero_steps; /* Those of processes that were replaced. */
     uint64_t restarts, shared_files;
     uint64_t moments_copied, moments_stored, moments_fresh;

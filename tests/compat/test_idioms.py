@@ -7,13 +7,15 @@ sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "integratio
 from lib import idioms
 from lib.ensemble import main
 from lib.framework_idioms import FRAMEWORKS
+from lib.loader_idioms import LOADERS, SCHEDULES
 
 
-def case(name, idiom):
-    test = functools.partial(idioms.check_row, name=name, idiom=idiom)
+def case(check, name, idiom):
+    test = functools.partial(check, name=name, idiom=idiom)
     test.__name__ = f"test_{name}"
     return test
 
 
 if __name__ == "__main__":
-    main([case(*row) for row in (idioms.PLAIN | FRAMEWORKS).items()])
+    main([*(case(idioms.check_row, *row) for row in (idioms.PLAIN | LOADERS | FRAMEWORKS).items()),
+          *(case(idioms.check_silence, *row) for row in SCHEDULES.items())])

@@ -47,6 +47,24 @@ def test_a_suspension_keeps_the_state(build):
         check(states[0] != states[1] == states[2] != states[3], states)
 
 
+def test_state_with_nan_starts_fresh(build):
+    def spoil():
+        params = {"w": jnp.ones(64)}
+        with diloco.jax.Learner(params, optax.adam(0.1).init(params)) as learner:
+            params, joined = learner.initial()
+            spoiled = jax.tree.map(lambda leaf: leaf * jnp.nan if leaf.ndim else leaf, joined)
+            while learner.info.pushes_total < 3:
+                params, _ = learner.step(params, spoiled, tokens=1)
+                time.sleep(0.02)
+        return bool(jnp.isnan(joined[0].mu["w"]).any())
+
+    with Job(build, learners=1) as job:
+        for uid in ("first", "second"):
+            job.start_jax(uid, 0, spoil)
+            check(not job.result(f"{uid}.0", 300), f"{uid} starts from NaN")
+        check("that arrived contains NaN" in job.log("second.0"), job.log("second.0"))
+
+
 def train_with_average(uid, environment, pauses=False):
     """Its moments are above the threshold, and optax.ema is state that must not start over."""
     os.environ.update(environment)
@@ -101,4 +119,5 @@ def test_successors_get_the_state_from_a_paused_learner_and_the_store(build):
 
 
 if __name__ == "__main__":
-    main([test_a_suspension_keeps_the_state, test_successors_get_the_state_from_a_paused_learner_and_the_store])
+    main([test_a_suspension_keeps_the_state, test_successors_get_the_state_from_a_paused_learner_and_the_store,
+          test_state_with_nan_starts_fresh])

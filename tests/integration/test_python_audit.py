@@ -30,7 +30,7 @@ def learn(rate_at, save, average=False):
     with diloco.Learner(model, data=loader, optimizer=optimizer) as learner:
         while not learner.ended:
             for batch in loader:
-                optimizer.param_groups[0]["lr"] = 0.01 * rate_at(learner.progress)
+                optimizer.param_groups[0]["lr"] = 0.01 * rate_at(learner)
                 model(batch).square().mean().backward()
                 optimizer.step()
                 optimizer.zero_grad()
@@ -53,7 +53,8 @@ def audit_of(build, function, joins_at=0):
 
 
 def test_faults_are_warned_of(build):
-    def rate_at(progress):
+    def rate_at(learner):
+        progress = learner.info.tokens_all / learner.info.token_budget  # Like a counter, this hides its origin.
         return 0 if 0.2 < progress < 0.35 else (1 + math.cos(math.pi * progress / 2)) / 2
 
     def save(learner, model):  # The learners reach the file by different paths.
@@ -65,7 +66,7 @@ def test_faults_are_warned_of(build):
 
     audit = audit_of(build, functools.partial(learn, rate_at, save, average=True), joins_at=0.05)
     warnings = audit["warnings"]
-    check(0.45 < audit["finalRate"] < 0.6 and "of its peak" in warnings["rate"], audit)
+    check(0.45 < audit["finalRate"] < 0.6 and "does not follow the job" in warnings["rate"], audit)
     check(0.08 * STEPS < audit["zeroRateSteps"] < 0.25 * STEPS and "rate of zero" in warnings["zeroRate"], audit)
     check("learner 1" in warnings["state"] and "a copy of the weights" in warnings["state"], audit)
     check(audit["sharedFiles"] == 2 and "out/last.pt" in warnings["files"], audit)
@@ -80,7 +81,7 @@ def test_clean_run_has_no_warning(build):
         if learner.is_main:
             pathlib.Path("best.txt").write_text("0")
 
-    audit = audit_of(build, functools.partial(learn, lambda progress: 1 - progress, save))
+    audit = audit_of(build, functools.partial(learn, lambda learner: 1 - learner.progress, save))
     check("warnings" not in audit and audit["finalRate"] < 0.1 and audit["restarts"] == 0, audit)
     check(audit["items"] == ITEMS and audit["passes"] > 0.9 * STEPS * BATCH / ITEMS, audit)
 

@@ -23,7 +23,7 @@ import test_python_exchange as exchange_tests
 from torch.distributed.fsdp import CPUOffloadPolicy, fully_shard
 from torch.utils._python_dispatch import TorchDispatchMode
 
-from diloco import _selftest, learner, parameters, ranks
+from diloco import _diagnostics, _selftest, learner, parameters, ranks
 from diloco._exchange import codec, devices, shard_exchange
 from diloco._core import handover, state_files
 from diloco._state import state_exchange
@@ -222,7 +222,7 @@ def train_without_waits(place):
     devices.time, deadline = types.SimpleNamespace(monotonic=time.monotonic, sleep=poll), float("inf")
     with diloco.Learner(model, optimizer=optimizer) as own:
         while not own.ended:
-            is_ordinary = own.steps > 10 and own.steps % learner.LOOKS_EVERY > 0
+            is_ordinary = own.steps > 10 and own.steps % _diagnostics.LOOKS_EVERY > 0
             with turn:
                 deadline = time.monotonic() + 30 * is_ordinary
             with held(DEFAULT_STREAMS) as waits:

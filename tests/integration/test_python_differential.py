@@ -18,7 +18,6 @@ from lib.ledger import check_balance, ledger
 from lib.torch_jobs import LOSSLESS, Job, check_close, diloco, torch
 
 # isort: split
-from diloco._core.checks import FEW_STEPS
 from lib.drawn_loop import BATCH, EPOCHS, Loop
 from lib.drawn_script import Script
 
@@ -205,10 +204,7 @@ def compare_loop(build, seed):
     is_warned = not loop.follows_job and bool(warnings.keys() & {"rate", "zeroRate"})
     check(off <= 0.1 or is_warned, f"seed {seed}: other rates, and the warnings {warnings}")
     if loop.follows_job and loop.killed_at is None:
-        is_short = loop.learners > 1 and EPOCHS * loop.items < FEW_STEPS * BATCH * loop.learners
-        expected = [True] * is_short  # The warning of too few steps.
-        check(not warnings and ["takes only about" in line for line in logged.splitlines()] == expected,
-              f"seed {seed}: a clean run has the warnings {warnings} {logged}")
+        check(not warnings and not logged, f"seed {seed}: a clean run has the warnings {warnings} {logged}")
 
 
 def test_plain_loops_agree_with_the_script_alone_or_are_warned_of(build):

@@ -10,6 +10,7 @@ import sys
 
 from lib import idioms
 from lib.ensemble import check, main
+from lib.loader_idioms import LOADERS, SCHEDULES
 from lib.torch_jobs import LOSSLESS, Job, check_close, diloco, refusal, torch
 
 # isort: split
@@ -28,33 +29,78 @@ def test_the_position_in_an_epoch_is_that_of_ddp(build):
 def test_a_sample_of_the_table(build):
     for name, disturbances in (("table_from_an_earlier_length", ["undisturbed"]), ("own_epoch_loop", ["kill"]),
                                ("length_from_the_dataset", ["undisturbed"]), ("fractional_epoch", ["late join"]),
-                               ("scheduler_and_mean_loss", ["notice", "doubled budget"])):
-        idioms.check_row(build, name, idioms.PLAIN[name], disturbances)
+                               ("evaluation_after_training", ["notice"]), ("array_by_batch_index", ["doubled budget"]),
+                               ("ramp_beside_a_scheduler", ["doubled budget"])):
+        idioms.check_row(build, name, (idioms.PLAIN | LOADERS)[name], disturbances)
+    for name in ("OneCycleLR_per_step", "ReduceLROnPlateau_per_epoch", "warm_up_by_counter"):
+        idioms.check_silence(build, name, SCHEDULES[name])
 
 
-def test_length_and_loop_agree_at_any_pace(_build):
-    for seed in range(300):
-        draw = random.Random(seed)
-        whole, count, learners = draw.choice([7, 100, 1000]), draw.choice([1, 3, 30]), draw.randint(1, 4)
-        is_steady = seed % 3 == 0
-        passes, pace = (1, learners) if is_steady else (draw.choice([0.3, 1, 2]), draw.uniform(1, 2 * learners))
-        whole *= learners if is_steady else 1
-        budget = round(count * passes * whole * 10)
-        tokens = 0 if is_steady else draw.choice([0, draw.randrange(budget)])
-        epochs = Epochs(count, budget, tokens, None)
-        epochs.count_batches(length := EpochLength(whole, learners, count, False))
-        while tokens < budget:
-            first, batches = length.read(), 0
-            for index, _ in enumerate(epochs.batches(lambda whole=whole: range(whole))):
-                position, due = index / length.read(), tokens * count / budget - epochs.number
-                step = 10 * pace * count / budget
-                check(position < 1 and (index < 10 or abs(position - due) < 0.1 + 3 * step),
-                      f"seed {seed}: {position} for {due} at {index}")
-                tokens, batches = tokens + 10 * pace, batches + 1
-                epochs.step(tokens, tokens >= budget, 10 * learners)
-            check(length.read() == batches and (not is_steady or first == batches), f"seed {seed}: {first}, {batches}")
-            epochs.advance()
-        check(not (is_steady and length.is_upset), f"seed {seed} is steady")
+def test_the_oracle_tells_the_releases_apart(build):
+    for name, right in (("evaluation_after_training", "0.4.0"), ("mean_after_training", "0.5.0")):
+        expected = idioms.under_ddp(build, idiom := LOADERS[name])
+        found = [one for one in idioms.RELEASES if idioms.agrees_under(one, build, idiom, "undisturbed", expected)]
+        check(found == [right], f"{name} is right under {found}")
+
+
+def check_contract(seed, reads):
+    """One learner in virtual time. Its script `reads` the length earlier, before each loop, or inside it."""
+    draw = random.Random(seed)
+    whole, count, learners = draw.choice([7, 100, 1000]), draw.choice([1, 3, 30]), draw.randint(1, 4)
+    is_steady = seed % 3 == 0
+    passes, pace = (1, learners) if is_steady else (draw.choice([0.3, 1, 2]), draw.uniform(1, 2 * learners))
+    whole *= learners if is_steady else 1
+    budget, where = round(count * passes * whole * 10), f"seed {seed}, {reads}"
+    tokens, step = 0 if is_steady else draw.choice([0, draw.randrange(budget)]), 10 * pace * count / budget
+    epochs = Epochs(count, budget, tokens, None, length := EpochLength(whole, learners, count, reads == "earlier"))
+    numbers = []
+    while tokens < budget:
+        first, batches = length.read(epochs.loop) if reads != "inside" else None, 0
+        numbers.append(epochs.number)
+        for index, _ in enumerate(epochs.batches(lambda: range(whole))):
+            now = length.read(epochs.loop)
+            is_near = index < max(10, 0.5 / step) or abs(index / now - epochs.position) < 0.1 + 3 * step
+            check(index < now and (now == first if first else is_near), f"{where}: {index} of {now}")
+            tokens, batches = tokens + 10 * pace, batches + 1
+            epochs.step(tokens, tokens >= budget, 10)
+        is_cut = tokens >= budget or (first or 0) * step > 2  # By the job's end, or because epochs would be missed.
+        check(reads != "before" or batches == first or is_cut, f"{where}: {batches} of {first}")
+        check(not is_steady or batches == whole // learners, f"{where}: {batches} in a steady job")
+        check(length.read(epochs.loop) == (whole if reads == "earlier" else batches), f"{where}: after training")
+        check(len(list(epochs.batches(lambda: range(whole)))) == length.read(epochs.loop) == whole, f"{where}: a pass")
+        epochs.advance()
+    check(sorted(set(numbers)) == list(range(numbers[0], numbers[-1] + 1)), f"{where}: {numbers}")
+    check(not is_steady or numbers == list(range(count)), f"{where}: {numbers}")
+
+
+def test_length_and_loop_agree_at_any_pace(build):
+    def run():
+        for seed, reads in itertools.product(range(150), ("earlier", "before", "inside")):
+            check_contract(seed, reads)
+
+    with Job(build) as job:
+        job.call(run)
+
+
+def test_a_length_that_one_rank_reads_binds_all(build):
+    def script():
+        torch.distributed.init_process_group("gloo")
+        loader_lengths.watch()
+        own, counts = idioms.Script(), []
+        for _ in own.join().epochs(3):
+            length = len(own.loader) if torch.distributed.get_rank() else None
+            counts.append((length, len([own.train(batch) for batch in own.loader])))
+        return counts
+
+    with Job(build, 6 * idioms.ITEMS, learners=1, **LOSSLESS) as job:
+        found = job.train(script, ranks=2), job.result("learner.1")
+        check(found == ([[None, 40], [None, 120], [None, 80]], [[40, 40], [120, 120], [80, 80]]), f"{found}")
+
+
+def test_a_loader_in_the_state_trains_each_item_once_a_pass(build):
+    from torchdata.stateful_dataloader import StatefulDataLoader
+
+    check_each_item_once_a_pass(build, StatefulDataLoader, in_state=True)
 
 
 def test_an_earlier_length_is_noticed_in_any_order_of_imports(build):
@@ -99,9 +145,9 @@ class Persistent(data.DataLoader):
         return itertools.islice(self.batches, len(self))
 
 
-def items_trained(kind, workers):
+def items_trained(kind, workers, in_state):
     loader, seen = kind(range(ITEMS), batch_size=BATCH, shuffle=True, num_workers=workers), []
-    with diloco.Learner(torch.nn.Linear(2, 2), data=loader) as learner:
+    with diloco.Learner(torch.nn.Linear(2, 2), data=loader, state={"loader": loader} if in_state else {}) as learner:
         for _ in learner.epochs(4):
             for batch in loader:
                 seen += batch.tolist()
@@ -109,10 +155,10 @@ def items_trained(kind, workers):
     return seen
 
 
-def check_each_item_once_a_pass(build, kind):
+def check_each_item_once_a_pass(build, kind, in_state=False):
     for workers in (0, 2):
         with Job(build, 4 * ITEMS, learners=1, **LOSSLESS) as job:
-            seen = job.train(functools.partial(items_trained, kind, workers))
+            seen = job.train(functools.partial(items_trained, kind, workers, in_state))
         passes = [collections.Counter(seen[first:first + ITEMS]) for first in range(0, 4 * ITEMS, ITEMS)]
         check(passes == [dict.fromkeys(range(ITEMS), 1)] * 4, f"{workers} workers: {seen}")
 
@@ -198,6 +244,8 @@ def test_weights_outside_the_model_are_merged_and_exported(build):
 
 if __name__ == "__main__":
     main([test_the_position_in_an_epoch_is_that_of_ddp, test_a_sample_of_the_table,
+          test_the_oracle_tells_the_releases_apart, test_a_length_that_one_rank_reads_binds_all,
+          test_a_loader_in_the_state_trains_each_item_once_a_pass,
           test_length_and_loop_agree_at_any_pace, test_an_earlier_length_is_noticed_in_any_order_of_imports,
           test_a_loader_that_keeps_its_iterator_trains_each_item_once_a_pass,
           test_what_cannot_be_adapted_is_refused_with_the_fix, test_weights_outside_the_model_are_merged_and_exported])

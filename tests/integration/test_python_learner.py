@@ -131,7 +131,7 @@ def test_a_lost_process_ends_its_learner_alone(build):
         e.wait_exit("lost.1", 240, code=-signal.SIGKILL)
         e.wait_exit("lost.0", 60, code=1)
         check(re.search("Connection (closed|reset) by peer", e.log("lost.0")), e.log("lost.0"))
-        check("leaves the job before its end" in e.log("lost.0"), e.log("lost.0"))
+        check("leaves the job before its end" not in e.log("lost.0"), e.log("lost.0"))
         start(e, "back", "tensor", 2, seed=3)
         uid = f":{e.processes['back.0'].pid}:"
         e.wait(lambda: any(uid in entry["uid"] and entry["step"] > 60 for entry in e.status()["learners"]), 120, "the lost learner")

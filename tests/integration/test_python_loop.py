@@ -14,7 +14,7 @@ from lib.torch_jobs import Job, diloco, refusal, shard, torch
 from torch.optim.lr_scheduler import CosineAnnealingLR, StepLR
 from torch.utils.data import DataLoader, DistributedSampler
 
-from diloco._core import library
+from diloco._core import library, loader_lengths
 from diloco._core.epochs import Epochs
 from diloco._optim.adapter import Adapter
 from diloco._optim.family import Family
@@ -51,6 +51,7 @@ class Counter:
 
 
 def script(dies_in=None, partners=0, wrap=lambda loader: loader, data=lambda loader: loader):
+    loader_lengths.watch()  # As the import of the package does in a job.
     torch.manual_seed(0)
     model, counter = torch.nn.Linear(4, 4), Counter()
     optimizer = torch.optim.SGD(model.parameters(), lr=0.1, momentum=0.5)
@@ -110,7 +111,9 @@ def test_a_stateless_joiner_finds_the_rate_of_its_epoch(build):
         job.processes["first.0"].wait(120)
         result = job.train(without_files, "second")
         check_rates(result)
-        check(result["epochs"][0][0] >= 2 and "state['counter'] starts over" in job.log("second.0"), f"{result}")
+        job.wait_exit("syncer-0", 60)
+        status = (job.folder / "state-0/status.json").read_text()
+        check(result["epochs"][0][0] >= 2 and "joined the running job without: counter." in status, f"{result}")
 
 
 def test_a_joiner_continues_the_epoch_and_the_state_and_succeeds_the_main_learner(build):
@@ -135,6 +138,7 @@ def on_two_ranks(is_sharded, leaves_in=None):
         module.weight.data = torch.arange(24.0).view(6, 4)
         return module
 
+    loader_lengths.watch()
     torch.manual_seed(0)
     if is_sharded:
         model = shard(layer())

@@ -17,6 +17,7 @@ from torch.utils.data import DataLoader, DistributedSampler
 
 from diloco._model import unexchanged
 from diloco._core.checks import decay_end
+from diloco._core.rate_judge import RateJudge
 from diloco._state.pace import JobPace
 from diloco._state.schedule import Schedule
 
@@ -101,7 +102,7 @@ def run(make, progresses, steps=LENGTH, is_steady=False, steps_late=False):
     """Returns the rate after each step and the warnings. Without `steps` there is no job."""
     optimizer, rates = torch.optim.SGD([torch.zeros(1, requires_grad=True)], lr=1.0), []
     scheduler, heard = make(optimizer), logging.handlers.BufferingHandler(100)
-    schedule = Schedule([optimizer], scheduler, set())
+    schedule, judge = Schedule([optimizer], scheduler, set()), RateJudge(False)
     schedule.begin(None, False, JobPace(0, 0, is_steady))
     logging.getLogger("diloco").addHandler(heard)
     with warnings.catch_warnings():
@@ -113,6 +114,7 @@ def run(make, progresses, steps=LENGTH, is_steady=False, steps_late=False):
             schedule.stepped(step)
             if steps:
                 schedule.follow(JobPace(progress, steps, is_steady))
+                schedule.report(judge, None)
             if steps_late:
                 scheduler.step()
             rates.append(optimizer.param_groups[0]["lr"])

@@ -184,7 +184,7 @@ def test_the_schedule_continues_after_a_kill(build):
         ("ordinary", "lower peak", [rate / 2 for rate in continued], ""),
         ("ordinary", "files lost", [0, *continued[1:]], ""),
         ("ordinary", "rollback", [0, *continued[1:]], ""),
-        ("epochs", "files lost", [0, 0, 0.1], "StepLR starts over"),
+        ("epochs", "files lost", [0, 0, 0.1], "StepLR starts over at about step"),
     ]
     for style, event, expected, warning in rows:
         with Job(build, learners=1, **LOSSLESS) as job:

@@ -18,7 +18,7 @@ LAYERS = [
     "_model parameters",
     "_exchange",
     "_state",
-    "member learner evaluator",
+    "member _diagnostics learner evaluator",
     "_trainers huggingface lightning torchtitan axolotl llamafactory to_dcp _selftest __init__",
 ]
 LEVELS = {name: level for level, names in enumerate(LAYERS) for name in names.split()}

@@ -44,7 +44,7 @@ static unsigned warned(struct dl_audit of)
 }
 
 /* A cosine from 1 to `floor`, of which the job runs the share `length`; beyond its end it stays there. */
-static struct dl_audit run_cosine(double length, double floor, bool is_paced)
+static struct dl_audit run_cosine(double length, double floor, bool is_adrift)
 {
     begin();
     uint64_t zero_steps = 0;
@@ -54,7 +54,7 @@ static struct dl_audit run_cosine(double length, double floor, bool is_paced)
         zero_steps += rates[0] == 0;
         struct dl_tape_entry entry = {.kind = "audit_rate", .b = step, .c = zero_steps};
         memcpy(&entry.a, rates, sizeof rates);
-        snprintf(entry.text, sizeof entry.text, "%s", is_paced ? "paced" : "");
+        snprintf(entry.text, sizeof entry.text, "%s", is_adrift ? "adrift" : "");
         report(0, step, entry);
         report(0, step, entry); /* Entries may arrive twice. */
     }
@@ -67,12 +67,10 @@ static void test_only_a_schedule_that_misses_the_budget_is_warned_of(void)
     CU_ASSERT_EQUAL(warned(run_cosine(1, 0.1, false)), 0);
     CU_ASSERT_EQUAL(warned(run_cosine(1, 1, false)), 0);
     CU_ASSERT_EQUAL(warned(run_cosine(2, 0.5, false)), 0);
-    CU_ASSERT_EQUAL(warned(run_cosine(1, 0.5, true)), 0);
-    CU_ASSERT_EQUAL(warned(run_cosine(0.125, 0, false)), 1u << DL_AUDIT_RATE);
-    struct dl_audit half = run_cosine(0.5, 0, false);
+    CU_ASSERT_EQUAL(warned(run_cosine(1, 0.5, false)), 0);
+    struct dl_audit half = run_cosine(0.5, 0, true);
     CU_ASSERT_EQUAL(warned(half), 1u << DL_AUDIT_RATE);
     CU_ASSERT_DOUBLE_EQUAL(half.final_rate, 0.5, 1e-6);
-    CU_ASSERT_EQUAL(warned(verdict(BUDGET - 1)), 0);
     struct dl_audit twice = run_cosine(2, 0, false);
     CU_ASSERT_EQUAL(warned(twice), 1u << DL_AUDIT_ZERO_RATE);
     CU_ASSERT_EQUAL(twice.zero_rate_steps, 501);
@@ -86,11 +84,29 @@ static void test_a_drift_is_warned_of_while_the_learner_reports_it(void)
     memcpy(&entry.a, rates, sizeof rates);
     report(1, 10, entry);
     struct dl_audit out = verdict(10);
-    CU_ASSERT_PTR_NOT_NULL(strstr(out.warnings[DL_AUDIT_RATE], "learner 1 will not end with the budget"));
+    CU_ASSERT_PTR_NOT_NULL(strstr(out.warnings[DL_AUDIT_RATE], "learner 1 does not follow the job"));
     entry.b++;
     entry.text[0] = 0;
     report(1, 20, entry);
     CU_ASSERT_EQUAL(warned(verdict(20)), 0);
+}
+
+static uint32_t after_score(uint32_t learner, uint64_t scores, float factor)
+{
+    struct dl_tape_entry entry = {.kind = "audit_plateau", .b = scores};
+    memcpy(&entry.a, &factor, sizeof factor);
+    report(learner, 1, entry);
+    return warned(verdict(1));
+}
+
+static void test_plateaus_are_compared_after_equally_many_scores(void)
+{
+    (void)run_cosine(1, 1, false);
+    CU_ASSERT_EQUAL(after_score(0, 1, 1), 0);
+    CU_ASSERT_EQUAL(after_score(1, 2, 0.5f), 0);
+    CU_ASSERT_EQUAL(after_score(0, 2, 0.5f), 0);
+    CU_ASSERT_EQUAL(after_score(0, 3, 0.25f), 0);
+    CU_ASSERT_EQUAL(after_score(1, 3, 0.5f), 1u << DL_AUDIT_RATE);
 }
 
 static void test_learners_that_report_nothing_or_nonsense_give_one_line(void)
@@ -135,7 +151,7 @@ static void test_the_advice_fits_the_lost_state(void)
 
 static void test_findings_survive_a_restart_and_the_combining_of_shards(void)
 {
-    (void)run_cosine(0.5, 0, false);
+    (void)run_cosine(0.5, 0, true);
     struct dl_tape_entry lost = {.kind = "audit_lost"}, file = {.kind = "audit_file"};
     memset(lost.text, 'x', sizeof lost.text - 1);
     memset(file.text, 'x', sizeof file.text - 1);
@@ -254,6 +270,7 @@ static void test_a_stream_is_counted_without_the_empty_rest_of_its_parts(void)
     sy_audit_judge(&audit, &(struct sy_audit_job){.has_succeeded = true, .is_stream = true}, &coverage, &out);
     CU_ASSERT_PTR_NOT_NULL(strstr(out.summary, "0.95 passes over up to 160 items, pass 1 lacks 40 with 40 repeated"));
     CU_ASSERT_EQUAL(warned(out), 1u << DL_AUDIT_DATA);
+    CU_ASSERT_PTR_NOT_NULL(strstr(out.warnings[DL_AUDIT_DATA], "never trained on"));
     CU_ASSERT_EQUAL(sy_coverage_block("parts=4 batch_size=8 num_workers=1 ranks=2 seed=0"), 16);
     CU_ASSERT_EQUAL(sy_coverage_block("items=7 seed=1") + sy_coverage_block("layout=2x1"), 0);
     sy_ledger_release(&ledger);
@@ -307,6 +324,7 @@ UNIT_MAIN("audit", {"an ambiguous stage names its field", test_an_ambiguous_stag
           {"only a schedule that misses the budget is warned of",
            test_only_a_schedule_that_misses_the_budget_is_warned_of},
           {"a drift is warned of while the learner reports it", test_a_drift_is_warned_of_while_the_learner_reports_it},
+          {"plateaus", test_plateaus_are_compared_after_equally_many_scores},
           {"learners that report nothing or nonsense give one line",
            test_learners_that_report_nothing_or_nonsense_give_one_line},
           {"a file is shared unless one learner or the main role writes it",

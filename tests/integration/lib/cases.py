@@ -1,5 +1,6 @@
 """Runs the cases of one integration test file, each with its own timeout, and prints their results."""
 import contextlib
+import gc
 import os
 import pathlib
 import signal
@@ -78,6 +79,7 @@ def main(tests):
         del words[at:at + 2]
     file, names = pathlib.Path(sys.argv[0]).resolve(), [test.__name__ for test in tests]
     results = []
+    gc.freeze()  # Otherwise each forked learner copies the imported libraries when it searches its heap.
     for name in sorted(set(tiers.defined(file)) - {*names, tiers.WHOLE}):
         results.append("failed")
         print(f"FAIL {name} is not passed to main, so no tier runs it", flush=True)
@@ -85,6 +87,7 @@ def main(tests):
         names = tiers.select(file, tier, names)
     names = [name for name in names if not words or any(word in name for word in words)]
     results += [outcome(test, build, file) for test in tests if test.__name__ in names]
+    gc.unfreeze()
     if not results:
         print(f"no test is called {' or '.join(words)}; there are: {' '.join(test.__name__ for test in tests)}")
     counts = (f"{results.count(result)} {result}" for result in ("passed", "failed", "skipped"))

@@ -1,18 +1,22 @@
 """Ways in which well-known training scripts take their position and save their results, run under DDP and in a job.
 
 Each cell of the table is one idiom with one disturbance. It must agree with DDP in the rate against progress, the
-loops' lengths and the files written, or else warn with the fix."""
+loops' lengths and the files written, or else warn with the fix. A warning is not enough if the cell agrees under the
+package of an earlier release."""
 import functools
+import importlib
 import json
 import math
 import os
 import pathlib
-import re
 import signal
+import subprocess
+import sys
 import time
 from typing import NamedTuple
 
-from lib.ensemble import check
+from lib.ensemble import check, skip
+from lib.patience import stretched
 from lib.torch_jobs import Job, diloco, torch
 
 # isort: split
@@ -24,6 +28,7 @@ EPOCHS, BATCH, ITEMS, STEP_SECONDS = 4, 4, 320, 0.025
 DISTURBANCES = ("undisturbed", "doubled budget", "kill", "notice", "late join", "unequal speeds")
 STEADY, FAULT_AT = DISTURBANCES[:2], 0.35
 SHIFT, TOLERANCE, SHARE = 0.04, 0.05, 0.95  # Shares of the progress, the peak rate, and the steps that must agree.
+RELEASES = {"0.4.0": "b0d51ec3", "0.5.0": "7c8f3435"}
 
 
 def course(progress):
@@ -42,10 +47,15 @@ def notes(folder):
     return sorted(map(json.loads, lines), key=lambda one: one["time"])
 
 
-def note_batch(rate):
+def note_batch(rate, is_counted=True):
     """Also takes the time of a step, and brings the cell's fault."""
-    note(rate=rate)
+    if is_counted:
+        note(rate=rate)
     time.sleep(float(os.environ.get("STEP_SECONDS", 0)))
+    if os.path.exists("away") and not os.path.exists(f"signal-{os.getpid()}"):
+        if os.environ["DILOCO_UID"] == "c":
+            os.remove("away")
+        time.sleep(stretched(0.25))
     if os.path.exists(sign := f"signal-{os.getpid()}"):
         number = int(pathlib.Path(sign).read_text() or 0)
         if number:
@@ -89,7 +99,8 @@ class Script:
         if factor is not None:
             self.optimizer.param_groups[0]["lr"] = 0.01 * factor
         self.model(batch).square().mean().backward()
-        note_batch(self.optimizer.param_groups[0]["lr"])
+        info = self.learner.info  # The number of steps during the last rounds depends on the machine's speed.
+        note_batch(self.optimizer.param_groups[0]["lr"], not 0 < info.token_budget <= info.tokens_all)
         if steps:
             self.optimizer.step()
             self.optimizer.zero_grad()
@@ -215,13 +226,16 @@ def plain(loop):
 class Idiom(NamedTuple):
     run: object
     clean: tuple = ()  # The disturbances under which it must agree with DDP, without a warning.
+    conflict: str = ""  # An idiom that reads the length at the same place and needs another. Then a warning is enough.
 
 
 PLAIN = {loop.__name__: Idiom(plain(loop), clean) for loop, clean in (
-    (fractional_epoch, STEADY[:1]), (length_of_each_epoch, STEADY[:1]), (table_from_an_earlier_length, ()),
+    (fractional_epoch, STEADY[:1]), (table_from_an_earlier_length, ()),
     (length_from_the_dataset, ()), (global_counter, ()), (own_epoch_loop, ()), (warm_restarts, ()),
-    (scheduler_and_mean_loss, DISTURBANCES), (last_batch_ends_accumulation, DISTURBANCES),
+    (last_batch_ends_accumulation, DISTURBANCES),
     (function_that_asks_for_the_length, DISTURBANCES), (rate_from_progress, DISTURBANCES))}
+PLAIN["length_of_each_epoch"] = Idiom(plain(length_of_each_epoch), STEADY[:1], "array_by_batch_index")
+PLAIN["scheduler_and_mean_loss"] = Idiom(plain(scheduler_and_mean_loss), (), "ramp_beside_a_scheduler")
 
 
 class Outcome(NamedTuple):
@@ -249,12 +263,34 @@ def under_ddp(build, idiom):
         return outcome(job)
 
 
-def in_job(build, idiom, disturbance):
-    """Returns the outcome, and the learners' warnings."""
+def unpack(release, folder):
+    archive = subprocess.run(["git", "-C", pathlib.Path(__file__).resolve().parents[3], "archive",
+                              f"{RELEASES[release]}:worker/python"], capture_output=True, check=False)
+    if archive.returncode:
+        skip(f"the history lacks version {release}: run git fetch --unshallow")
+    subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
+
+
+def import_unpacked():
+    """Replaces the package in a forked learner."""
+    for name in [name for name in sys.modules if name.partition(".")[0] == "diloco"]:
+        del sys.modules[name]
+    sys.path.insert(0, os.getcwd())
+    package = importlib.import_module("diloco")
+    check(package.__file__.startswith(os.getcwd()), package.__file__)
+    for name in sys.modules.keys() & {__name__, "lib.framework_idioms"}:
+        sys.modules[name].diloco = package
+
+
+def in_job(build, idiom, disturbance, release=None):
+    """Returns the outcome, and all warnings of the learners and the audit."""
     def run(slowness, together):
         os.environ.update(STEP_SECONDS=str(slowness * STEP_SECONDS), TOGETHER=str(together),
                           DILOCO_JOB_FILE="job.json", DILOCO_RESULTS_DIR="results")
-        loader_lengths.watch()  # As the import of the package does in a job.
+        if release:
+            import_unpacked()
+        else:
+            loader_lengths.watch()  # As the import of the package does in a job.
         idiom.run()
 
     def start(uid, number, slowness=1, together=2):
@@ -263,45 +299,69 @@ def in_job(build, idiom, disturbance):
     budget = EPOCHS * ITEMS * (2 if disturbance == "doubled budget" else 1)
     steady = {"mode": "synchronous", "overlap": 0, "quorum": 2, "interval": 2} if disturbance in STEADY else {}
     with Job(build, budget, data={"leaseSequences": 16}, **{"interval": 4, "heartbeatSeconds": 0.1, **steady}) as job:
+        (job.folder / "logs").mkdir()
+        (said := job.folder / "logs/warnings.txt").touch()
+        if release:
+            unpack(release, job.folder)
         start("a", 0, together=1 if disturbance == "late join" else 2)
         if disturbance == "late join":
             job.until(lambda: job.status()["tokens"] > FAULT_AT * budget, "the late join")
         start("b", 1, 3 if disturbance == "unequal speeds" else 1)
-        if disturbance in ("kill", "notice"):
+        if disturbance in ("kill", "brief kill", "notice"):
             job.until(lambda: job.status()["tokens"] > FAULT_AT * budget, "the fault")
             first = job.processes["a.0"]
-            (job.folder / f"signal-{first.pid}").write_text("9" if disturbance == "kill" else "15")
+            (job.folder / f"signal-{first.pid}").write_text("15" if disturbance == "notice" else "9")
+            if disturbance == "brief kill":  # As in a long job, the restart takes only a small part of the budget.
+                (job.folder / "away").touch()
             job.until(lambda: first.poll() is not None, "the end of the first learner")
             start("c", 0)
         for uid in ("b", "c" if "c.0" in job.processes else "a"):
             job.result(f"{uid}.0")
-        logs = "".join(job.log(name) for name in job.processes if name != "syncer-0")
-        return outcome(job), re.findall(r"^.*learner\.(?:progress|epochs).*$", logs, re.MULTILINE)
+        job.wait_exit("syncer-0", 120)
+        audit = json.loads((job.folder / "state-0/status.json").read_text())["audit"]
+        return outcome(job), [*said.read_text().splitlines(), *audit.get("warnings", {}).values()]
 
 
-def differences(found, expected, factor):
+def differences(found, expected, disturbance):
     """Progress is counted from the steps of all learners in the order of time, not taken from the job."""
     def is_due(rate, progress):
         first, last = (round((progress + shift) * len(expected.rates)) for shift in (-SHIFT, SHIFT))
         near, margin = expected.rates[max(first, 0):last + 1], TOLERANCE * max(expected.rates)
         return min(near) - margin <= rate <= max(near) + margin
 
+    factor = 2 if disturbance == "doubled budget" else 1
     due = sum(is_due(rate, step / len(found.rates)) for step, rate in enumerate(found.rates))
     faults = {f"{len(found.rates) - due} of {len(found.rates)} rates": due < SHARE * len(found.rates),
               f"{len(found.rates)} batches": not math.isclose(len(found.rates), factor * len(expected.rates),
                                                               rel_tol=0.1),
-              f"means {found.means}": set(found.means) != set(expected.means),
+              f"means {sorted({round(mean, 2) for mean in found.means})}": set(found.means) != set(expected.means),
               f"files {sorted(found.files)}": found.files != expected.files}
     return [text for text, is_there in faults.items() if is_there]
+
+
+def agrees_under(release, build, idiom, disturbance, expected):
+    try:
+        return not differences(in_job(build, idiom, disturbance, release)[0], expected, disturbance)
+    except AssertionError as crash:
+        print(f"under {release}: {crash}"[:200], flush=True)
+        return False
 
 
 def check_row(build, name, idiom, disturbances=DISTURBANCES):
     expected, failures = under_ddp(build, idiom), []
     for disturbance in disturbances:
         found, warnings = in_job(build, idiom, disturbance)
-        faults = differences(found, expected, 2 if disturbance == "doubled budget" else 1)
-        cell = f"{name}, {disturbance}: " + "; ".join([*(faults or ["agrees"]), *warnings[:1]])
+        faults = differences(found, expected, disturbance)
+        right = [one for one in RELEASES if faults and agrees_under(one, build, idiom, disturbance, expected)]
+        cell = f"{name}, {disturbance}: " + "; ".join([*(f"right in {one}" for one in right), *(faults or ["agrees"]),
+                                                       *warnings[:1]])
         print(cell[:200], flush=True)
-        if (faults or warnings) if disturbance in idiom.clean else (faults and not warnings):
+        is_excused = warnings and (idiom.conflict or not right)
+        if (faults or warnings) if disturbance in idiom.clean else (faults and not is_excused):
             failures.append(cell)
     check(not failures, "\n".join(failures))
+
+
+def check_silence(build, name, idiom):
+    warnings = in_job(build, idiom, "brief kill")[1]
+    check(not warnings, f"{name}: {warnings}")

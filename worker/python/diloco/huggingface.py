@@ -13,7 +13,7 @@ import transformers
 
 from . import chance
 from ._core.job import manifest_settings, planned_learners, require_tokens
-from ._core.library import Error, in_job, log
+from ._core.library import Error, announce, in_job, log
 from ._data import loaders
 from ._data.stream import Stream
 from ._libraries import transformers as internals
@@ -285,8 +285,8 @@ def _calling_trainer():
 
 def _check_options(trainer):
     if trainer.args.load_best_model_at_end:
-        log.warning("load_best_model_at_end does not affect final/, which holds the job's last weights. The job's "
-                    "best checkpoint is in its results, under best-checkpoint")
+        announce("load_best_model_at_end does not affect final/, which holds the job's last weights. The job's "
+                 "best checkpoint is in its results, under best-checkpoint")
 
 
 def save(model, processing_class, run):

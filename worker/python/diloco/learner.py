@@ -3,21 +3,21 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator
+from typing import Any, NamedTuple
 
 import torch
 
-from . import chance, parameters
+from . import chance
 from ._core import library, loader_lengths
-from ._core.checks import DataParallelism, Rate
 from ._core.epoch_length import EpochLength
 from ._core.epochs import STEPS_MIN, Epochs
 from ._core.learner import BaseLearner
 from ._core.notice import Notice
-from ._core.position import Position
 from ._core.progress import Progress
+from ._core.rate_judge import Source
 from ._data.feed import Feed
 from ._data.stream import Stream
-from ._exchange.shard_exchange import reshard
+from ._diagnostics import Diagnostics
 from ._libraries import pytorch
 from ._model import fsdp1, stages
 from ._model.extra import with_extra
@@ -26,9 +26,14 @@ from ._state import outcome
 from .member import Member, on_host
 from .shards import local
 
-COPIES_CHECKED_AT = 4  # A step at which the rate is above zero, and merges have not yet moved the weights far.
-LOOKS_EVERY = 64  # Steps between two looks whether the model still has the parameters that are exchanged.
 _set_class = vars(object)["__class__"].__set__  # Accelerate's loaders hide this attribute.
+
+
+class _Report(NamedTuple):
+    tokens: int
+    loss: float
+    used: int  # Positions of the ledger.
+    scale: float
 
 
 class LateLoss:
@@ -100,7 +105,7 @@ class Learner(BaseLearner, Member):
     data_parallel  how many processes train on data of their own; default: what FSDP, DDP or the loader says, or
                    else the number of processes whose first losses differ"""
 
-    _loading = _epochs = _parallelism = None
+    _diagnostics = _epochs = None
 
     def __init__(self, model, *, data=None, optimizer=None, group=None, masters=None, buffers=(), embeddings=None,
                  data_parallel=None, scheduler=None, scaler=None, tokenizer=None, experts=None, state=None,
@@ -122,7 +127,7 @@ class Learner(BaseLearner, Member):
         try:
             super().__init__(model, library.LEARNER, group=group, data=data, optimizer=optimizer, masters=masters,
                              buffers=buffers, embeddings=embeddings, scheduler=scheduler, scaler=scaler,
-                             experts=experts, tokenizer=tokenizer, state=state, bounds=bounds)
+                             experts=experts, tokenizer=tokenizer, state=data.without_loader(state), bounds=bounds)
         except library.Refused as error:
             if error.reason != "data":
                 raise
@@ -136,28 +141,18 @@ class Learner(BaseLearner, Member):
                        if not entry.is_buffer and not entry.is_absent]
             with self._owner.in_groups():
                 self._state.adapter.begin(self._family, trained, is_late=self.info.tokens_all > 0)
-            known = {id(entry.in_module) for entry in self._exchange.tensors}
-            self._frozen = [tensor for tensor in model.parameters() if id(tensor) not in known]
             # The first learner keeps the script's numbers. One that comes again draws others than before.
             if self.info.learner or self.info.tokens_all:
                 chance.diverge(self.info.learner, self.info.tokens_all)
-            self._refuse_loading(model)
+            self._diagnostics = Diagnostics(model, self._exchange.tensors)
             data.begin(self)
             if not data_parallel and self._shares == 1 and self.ranks.size > 1:
-                self._find_data_parallelism()
+                is_sharded = self.ranks.any(any(hasattr(entry.tensor, "to_local") for entry in self._exchange.tensors))
+                data.find_data_parallelism(not (is_sharded or self._sharded or self._has_stages))
             if self.ranks.is_leader:
                 self._begin_audit(given)
-                self._position = Position(self.info.tokens_all > 0)
                 outcome.watch_torch_save()
-        self._model, self._steps = model, 0
         self._loss = LateLoss()
-
-    def _find_data_parallelism(self):
-        """For a script that runs its own collectives."""
-        self._data.data_parallel = self._data.shares()
-        if self._data.data_parallel == 1:
-            is_sharded = self.ranks.any(any(hasattr(entry.tensor, "to_local") for entry in self._exchange.tensors))
-            self._parallelism = DataParallelism(self.ranks, not (is_sharded or self._sharded or self._has_stages))
 
     @property
     def is_main(self) -> bool:
@@ -172,9 +167,9 @@ class Learner(BaseLearner, Member):
         """Yield the numbers of the job's epochs, which are `count` equal shares of its budget; `range(count)` outside
         a job. A learner that joins late starts at the current one.
 
-        A loop over the loader that was passed as `data` ends with the epoch, and `len(loader)` is this learner's
-        share of it, as under DDP. Without such a loader, `step` returns False there. An epoch whose loop is left
-        earlier is yielded again.
+        A training loop over the loader that was passed as `data` gets this learner's share of the epoch: as many
+        batches as `len(loader)` said before it. A length that was read before this call stays, and no loop exceeds it.
+        Without such a loader, `step` returns False at the epoch's end. An epoch that is left early is yielded again.
 
         Raises:
             Error: If the job has no token budget, or the script takes no step in an epoch."""
@@ -185,16 +180,17 @@ class Learner(BaseLearner, Member):
         if not self.info.token_budget:
             raise library.Error("learner.epochs divides the job's budget, so set training.tokenBudget")
         state, loader, kind = self._state, self._loader, type(self._loader)
-        epochs = self._epochs = Epochs(count, self.info.token_budget, self._progress.tokens, state.epoch)
+        length = None if loader is None else self._epoch_length(count)
+        epochs = self._epochs = Epochs(count, self.info.token_budget, self._progress.tokens, state.epoch, length,
+                                       self.ranks.any)
         if loader is not None:
             methods = {"__iter__": lambda _: epochs.batches(lambda: kind.__iter__(loader))}
-            if (length := self._epoch_length(count)) is not None:
-                epochs.count_batches(length)
-                methods["__len__"] = lambda _: length.read()
+            if length is not None:
+                methods["__len__"] = lambda _: length.read(epochs.loop)
             _set_class(loader, type(kind.__name__, (kind,), methods))
             if length is not None and state.schedule is not None:
                 state.schedule.replace_functions(length.shield)
-        ours, state.has_epochs, should_warn = type(loader), True, loader is None
+        ours, state.has_epochs = type(loader), True
         try:
             while self.ended is None:
                 state.epoch, steps = epochs.number, self._steps
@@ -203,27 +199,22 @@ class Learner(BaseLearner, Member):
                 yield epochs.number
                 if self._steps == steps and self.ended is None:
                     raise library.Error("an epoch has passed without a call of learner.step, so the job cannot end")
+                if self._has_trained_its_part():  # The loop's last batches took no step.
+                    self._await_end()
                 epochs.advance()
-                if should_warn and epochs.is_behind and self._steps - steps > STEPS_MIN:
-                    should_warn = False
-                    library.log.warning("the script's epochs last longer than the job's, so the last ones will not "
-                                        "come: leave the inner loop when learner.step returns False")
+                if loader is None and epochs.is_behind and self._steps - steps > STEPS_MIN:
+                    library.warn_once("the script's epochs last longer than the job's, so the last ones will not "
+                                      "come: leave the inner loop when learner.step returns False")
         finally:
             self._epochs = None
             if loader is not None and type(loader) is ours:  # A Stream may have restored it.
                 _set_class(loader, kind)
 
     def _epoch_length(self, count: int) -> EpochLength | None:
-        """A schedule that the script has built from the loader's length, and that the job cannot see, would cover only
-        a part of its course with another one."""
         lengths, were_read = zip(*self.ranks.gather_objects(loader_lengths.measure(self._loader)))
         if min(lengths) == 0 or len(set(lengths)) > 1:
             return None
-        schedule = self._state.schedule
-        if schedule is not None:
-            schedule.begin_epoch(self._epochs.number)  # Finds the schedulers that are newer than the learner.
-        is_seen = schedule is not None and schedule.has_known_scheduler
-        return EpochLength(lengths[0], self.info.sharing_learners, count, any(were_read) and not is_seen)
+        return EpochLength(lengths[0], self.info.sharing_learners, count, any(were_read), self._state.passes)
 
     def step(self, tokens, loss=None, *, batch=None):
         """Call after each step of the optimiser, on every process. False: the job is over, leave the loop.
@@ -231,62 +222,47 @@ class Learner(BaseLearner, Member):
         tokens  that this process has trained in this step; samples, if the job has training.unit: samples
         loss    this step's, a number or a tensor; None: not known
         batch   without `data`, this step's tensors, so that the job can warn of identical batches"""
-        used = self._data.trained() if self.ended is None else 0
         if self.in_job and self.ended is None:
-            self._may_load()
-            if self._steps % LOOKS_EVERY == 0 or any(tensor.requires_grad for tensor in self._frozen):
-                self._look()
-            self._steps += 1
-            if self._steps == COPIES_CHECKED_AT:
-                with on_host():
-                    self._exchange.holdings.warn_of_diverging_copies()
-            number = self._loss_of_all_ranks(loss)
-            if self._parallelism is not None and not self._parallelism.is_settled:
-                own = local(loss.detach()) if isinstance(loss, torch.Tensor) else loss
-                self._data.data_parallel = self._parallelism.step(math.nan if own is None else float(own))
-            tokens = self._data.tokens_of_all_ranks(int(tokens))
-            self._notice.step(self.ranks)
-            self._state.stepped(tokens, self.info)
-            if (unknown := self._state.adapter.unknown()) and not self._has_masters:
-                self._copies.add(unknown)
-            scale = self._state.adapter.applied()
-            if self._audit is not None:
-                self._report(tokens, batch)
-            self._advance(tokens, lambda: self._step(tokens, number, used, scale))
-            self._raise_if_lost()
-            if self._has_used_budget_alone():
-                self._await_end()
-            if self.ended is None:
-                self._state.follow(self.progress, self._progress.own / self._steps, self.info)
-                self._data.fill()
-            self._has_looked = False
+            report = self._measure(tokens, loss)
+            self._diagnostics.on_step(self, report.tokens, batch)
+            self._exchange_step(report)
+            self._follow_job()
         elif not self.in_job:
             self._steps += 1
         elif self.has_result and not self._exchange.is_closed:
             self._undo_step()
         return self.ended is None and not (self._epochs and self._epochs.is_over and self._loader is None)
 
-    def _has_used_budget_alone(self) -> bool:
-        """Further steps until the job's end would run past the end of a table of rates."""
-        return (self.ended is None and self._epochs is not None and self._progress.tokens >= self.info.token_budget
-                and self._epochs.is_complete and self.info.sharing_learners == 1
-                and self._progress.certain >= self.info.token_budget)
+    def _measure(self, tokens: int, loss: Any) -> _Report:
+        used, self._steps = self._data.trained(), self._steps + 1
+        number = self._loss_of_all_ranks(loss)
+        self._data.compare_losses(loss)
+        tokens = self._data.tokens_of_all_ranks(int(tokens))
+        self._notice.step(self.ranks)
+        self._state.stepped(tokens, self.info)
+        if (unknown := self._state.adapter.unknown()) and not self._has_masters:
+            self._copies.add(unknown)
+        return _Report(tokens, number, used, self._state.adapter.applied())
 
-    def _report(self, tokens, batch):
-        """Tell the audit of a step, before the push that may follow it."""
-        state, epochs, has_looked, progress = self._state, self._epochs, self._has_looked, self.progress
-        if self._steps % LOOKS_EVERY == 1:
-            self._audit.pass_length(self._data.script_pass_length())
-        rate, schedule = outcome.highest_rate(self._family.leaves), state.schedule
-        is_paced = (self._epochs and self._epochs.sets_rate(rate)) or (schedule and schedule.follows_job)
-        self._audit.step(rate, progress, is_paced=bool(is_paced), is_adrift=bool(schedule and schedule.is_adrift),
-                         is_main=bool(self.info.is_main), lost=state.registry.lost)
-        self._data.show_batch(self._checks, self._model, batch)
-        is_watched = is_paced or schedule is None or schedule.names()
-        self._checks.step(self.info, tokens, progress, rate, Rate.WATCHED if is_watched else Rate.SCRIPT)
-        if self.info.token_budget:
-            self._position.step(rate, has_looked or schedule is None or schedule.counts_steps,
-                                self.info.sharing_learners, epochs and epochs.number, epochs and epochs.length)
+    def _exchange_step(self, report: _Report) -> None:
+        self._advance(report.tokens, lambda: self._step(*report))
+        self._raise_if_lost()
+        if self._has_trained_its_part():
+            self._await_end()
+
+    def _follow_job(self) -> None:
+        if self.ended is None:
+            self._state.follow(self.progress, self._progress.own / self._steps, self.info, self._epochs)
+            self._data.fill()
+        self._source = Source.LOOP
+
+    def _has_trained_its_part(self) -> bool:
+        """Further steps until the job's end would repeat the last epoch, or run past the end of a table of rates."""
+        epochs, budget = self._epochs, self.info.token_budget
+        if self.ended is not None or self._progress.tokens < budget or not (epochs and epochs.is_last and epochs.loop):
+            return False
+        is_alone = self.info.sharing_learners == 1 and self._progress.certain >= budget
+        return epochs.is_complete or bool(is_alone and epochs.length and epochs.loop.drawn == epochs.length.planned)
 
     def _advance(self, tokens, step):
         """The leader tells libdiloco of a step, and all processes do what is due."""
@@ -298,7 +274,7 @@ class Learner(BaseLearner, Member):
         self._publish()
         self._progress.step(tokens, self.info.tokens_all)
         if self._epochs is not None:
-            self._epochs.step(self._progress.tokens, self.ended is not None, tokens * self.info.sharing_learners)
+            self._epochs.step(self._progress.tokens, self.ended is not None, tokens)
             self._steps_after_end = -1  # A loader that reads ahead yields one more batch.
         if self.ended is not None:
             self._data.end()
@@ -337,47 +313,16 @@ class Learner(BaseLearner, Member):
 
     def close(self):
         """Leaves the job and frees everything; happens by itself when the program ends."""
-        self._may_load()
+        if self._diagnostics is not None:
+            self._diagnostics.allow_loading()
         if self._leaves_early():
             self._finish()
             self._copies.resume()
         self._data.end()
         super().close()
 
-    def _refuse_loading(self, model):
-        """Until the first step: programs that load a checkpoint do it where they begin."""
-        tensors = self._exchange.tensors
-
-        def loaded(_module, _keys):
-            raise library.Error("load_state_dict would replace the ensemble's parameters by older ones: call it before "
-                                "diloco.Learner(model)")
-
-        first = next((entry.in_module for entry in tensors if not entry.is_buffer and not entry.is_absent), None)
-        owners = [module for module in model.modules() if any(own is first for own in module.parameters(recurse=False))]
-        owners = [module for module in owners if not isinstance(module, torch.jit.ScriptModule)]  # These take no hooks.
-        self._loading = owners[0].register_load_state_dict_post_hook(loaded) if owners else None
-
-    def _may_load(self):
-        """From the first step on, programs load what they like, such as averages to evaluate and their own again."""
-        loading, self._loading = self._loading, None
-        if loading is not None:
-            loading.remove()
-
     def _is_finite(self):
         return not self.ranks.any(not all(local(entry.tensor).isfinite().all() for entry in self._exchange.tensors))
-
-    def _look(self):
-        """Raises when the model is trained where nothing is exchanged: there each learner would go its own way."""
-        reshard(self._sharded)
-        if self._steps == LOOKS_EVERY:
-            self._unexchanged.warn_of_changes()
-            self._state.warn_of_omissions()
-        self._masks.step(self._steps)
-        name = parameters.appeared(self._model, self._exchange.tensors)
-        if name is not None:
-            raise library.Error(f"{name} is trained, but was not when diloco.Learner(model) was called, so the ensemble does "
-                                "not exchange it. Wrap, resize and unfreeze the model before; what is trained only later "
-                                "may be frozen again after that call, or with a callback when training starts")
 
 
 def _loader_of(data):

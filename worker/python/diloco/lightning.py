@@ -9,7 +9,7 @@ except ImportError:  # Its older name.
     import pytorch_lightning as pl
 
 from ._core.job import manifest_settings, require_tokens
-from ._core.library import Error, Refused, in_job, log
+from ._core.library import Error, Refused, announce, in_job, log
 from ._libraries.lightning import restore_optimizers_now
 from ._optim import deepspeed
 from ._trainers import publishing
@@ -180,5 +180,5 @@ def _check_averaging(trainer):
             raise Error("StochasticWeightAveraging puts its average into the module in an epoch that it fixes beforehand, "
                         "which a job may skip or train past: use Lightning's WeightAveraging callback instead")
         if isinstance(callback, getattr(pl.callbacks, "WeightAveraging", ())):
-            log.warning("%s does not affect final/, which holds the job's last weights. Each learner keeps an average "
-                        "of its own: call trainer.save_checkpoint() to keep it", type(callback).__name__)
+            announce("%s does not affect final/, which holds the job's last weights. Each learner keeps an average "
+                     "of its own: call trainer.save_checkpoint() to keep it", type(callback).__name__)

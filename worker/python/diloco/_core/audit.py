@@ -106,7 +106,7 @@ class Audit:
         self._learner, self._note = learner, note
         self._peak, self._steps, self._zero_steps = 0.0, 0, 0
         self._due_progress = self._due_time = 0.0
-        self._lost = self._items = 0
+        self._lost = self._items = self._scores = 0
         share(*map(os.environ.get, _CACHE_VARIABLES), *map(os.path.expanduser, ("~/.cache", "~/.triton")),
               job.training_state_folder())
         self._reported: dict[tuple[str, bool], float] = {}
@@ -119,20 +119,18 @@ class Audit:
             share(*(os.path.join(run, name) for name in ("state", "logs", "final", "whole")))
             atexit.register(self._compare_at_exit, os.path.join(run, "logs", "files.txt"))
 
-    def step(self, rate: float | None, progress: float, *, is_paced: bool, is_main: bool, lost: Sequence[str],
-             is_adrift: bool = False) -> None:
+    def step(self, rate: float | None, progress: float, *, is_adrift: bool, is_main: bool, lost: Sequence[str]) -> None:
         """Call after each optimizer step.
 
         Args:
             rate: The script's highest learning rate, without the job's step scale; None if unknown.
             progress: The share of the job's budget that is spent.
-            is_paced: Whether the schedule is known to follow the job.
+            is_adrift: The verdict of rate_judge.py.
             is_main: Whether this learner is the one that should save.
             lost: The names of all state that was not carried over so far.
-            is_adrift: Whether the schedule is known to miss the budget's end.
         """
         if rate is not None and 0 <= rate <= FLOAT32_MAX:
-            self._count(rate, progress, b"adrift" if is_adrift else b"paced" if is_paced else None)
+            self._count(rate, progress, b"adrift" if is_adrift else None)
         for name in lost[self._lost:]:
             self._note(b"audit_lost", 0, 0, 0, name.encode("ascii", "replace")[:NAME_BYTES_MAX])
         self._lost = len(lost)
@@ -145,6 +143,13 @@ class Audit:
         if items != self._items:
             self._items = items
             self._note(b"audit_pass", items, 0, 0, None)
+
+    def plateau(self, scores: int, factor: float) -> None:
+        """Report the share of its first rate that a scheduler has left after so many scores. All learners skip the
+        same counts, so that the syncer can compare the others."""
+        if scores != self._scores and scores % (1 + scores // RATE_REPORTS) == 0:
+            self._scores = scores
+            self._note(b"audit_plateau", int.from_bytes(struct.pack("<f", factor), "little"), scores, 0, None)
 
     def _count(self, rate: float, progress: float, course: bytes | None) -> None:
         self._peak, self._steps = max(self._peak, rate), self._steps + 1

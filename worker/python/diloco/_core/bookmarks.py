@@ -24,7 +24,7 @@ import zlib
 from typing import Any, NamedTuple
 
 from . import audit, plain
-from .library import Error, log
+from .library import Error, announce, log
 
 STATE_BYTES_MAX = 512 << 10  # Compressed. As text, it has to fit DILOCO_BOOKMARK_MAX.
 _EXPANDED_BYTES_MAX = 256 << 20
@@ -99,7 +99,7 @@ class Bookmarks:
             data = self._dump(content) if self._can_dump else None
         except (RuntimeError, TypeError, AttributeError, pickle.PickleError) as error:
             data, self._can_dump = None, False
-            log.warning("cannot save the stream's state, so resuming will reread more: %s", error)
+            announce("cannot save the stream's state, so resuming will reread more: %s", error)
         if data is not None:
             self._write(place, data)
         return data
@@ -146,8 +146,8 @@ class Bookmarks:
                 self.save(place, plain.loads(encoded, self._restore_tensor))
             elif self._was_plain:
                 self._was_plain = False
-                log.warning("this learner rereads data, since a site takes a loader's state from the job only if it is "
-                            "small and plain: numbers, text, tensors, lists, tuples and dicts, but no bytes")
+                announce("this learner rereads data, since a site takes a loader's state from the job only if it is "
+                         "small and plain: numbers, text, tensors, lists, tuples and dicts, but no bytes")
 
     def _write(self, place: Place, data: bytes) -> None:
         if not self._can_write:

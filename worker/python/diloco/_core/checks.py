@@ -1,7 +1,6 @@
 """Checks what the job assumes about a script, in the same way for every framework. Each looks at what the script does.
 
-What cannot be checked is a warning that says how to make it checkable. The syncer judges what needs several learners
-or the job's end (audit.py)."""
+rate_judge.py judges the learning rate, and the syncer whatever needs several learners (audit.py)."""
 from __future__ import annotations
 
 import enum
@@ -9,14 +8,14 @@ import hashlib
 import math
 from collections.abc import Callable, Iterator
 
-from .library import Info, log
+from .library import Info, announce, log, warn_once
 from .orders import Orders
 
 FIRST_BATCH, LAST_BATCH = 2, 9  # The steps whose batches the syncer compares between learners.
 # With fewer steps than this, a model is usually short of updates rather than of data, so it matters that each of N
 # learners takes only an Nth of them.
 FEW_STEPS = 200
-LATE = 0.98  # The progress by which any decay has begun.
+TRAINING_STEPS_MIN = 10  # A smaller budget was probably meant as a number of steps.
 LOSSES_COMPARED = 8  # Steps. First losses are equal on all ranks if the output layer starts at zero.
 GRID = 200  # A schedule is sampled at distances of one such part of the step.
 FLAT = 1e-4  # The share of its fall that a decay still has ahead at nine tenths of its length, at least.
@@ -28,14 +27,6 @@ class Data(enum.Enum):
     JOB = enum.auto()
     SCRIPT = enum.auto()  # It has said so with data=False.
     UNKNOWN = enum.auto()
-
-
-class Rate(enum.Enum):
-    """What sets the learning rate."""
-
-    WATCHED = enum.auto()  # A schedule that follows the job or warns by itself, or one that is to be left alone.
-    COUNTER = enum.auto()  # A schedule that counts this learner's steps, and whose course cannot be seen.
-    SCRIPT = enum.auto()
 
 
 class Checks:
@@ -50,8 +41,6 @@ class Checks:
         self._data, self._is_restart, self._note = data, is_restart, note
         self._steps = 0
         self._digests: list[str] = []
-        self._lowest, self._peak = math.inf, -math.inf
-        self._said: set[str] = set()
 
     @property
     def wants_batch(self) -> bool:
@@ -65,47 +54,34 @@ class Checks:
     def see(self, digest: str) -> None:
         self._digests.append(digest)
 
-    def step(self, info: Info, tokens: int, progress: float, rate: float | None, source: Rate) -> None:
-        """Call after each step, in which all ranks together have trained `tokens` at the learning rate `rate`."""
+    def step(self, info: Info, tokens: int) -> None:
+        """Call after each step, in which all ranks together have trained `tokens`."""
         self._steps += 1
-        if self._steps == LAST_BATCH and self._has_seen_batches:
+        if self._steps == LAST_BATCH and self._sees_batches:
             text = f"[{len(self._digests)}" + "".join(f"{digest!r}," for digest in self._digests)
             self._note(b"batches", int(hashlib.sha256(text.encode()).hexdigest()[:16], 16) >> 2, 0, 0, None)
-        if rate is not None:
-            self._lowest, self._peak = min(self._lowest, rate), max(self._peak, rate)
-        if self._steps < LAST_BATCH:
-            return
-        is_shared = info.learners > 1
-        if self._steps == LAST_BATCH and is_shared and 0 < info.token_budget < FEW_STEPS * tokens * info.learners:
-            self._warn(f"each of {info.learners} learners takes only about "
-                       f"{float(f'{info.token_budget / tokens / info.learners:.2g}'):.0f} steps, which may be too few "
-                       f"to match the script alone: divide the batch size by {info.learners}, or raise "
-                       "training.tokenBudget")
-        if self._data is not Data.JOB and (is_shared or self._is_restart):
-            self._check_data()
-        if source is Rate.COUNTER and (is_shared or self._peak < 0):
-            self._warn("the learning rate schedule counts this learner's steps, so the job cannot check that it ends "
-                       "with the budget: pass its length as schedule_steps=")
-        elif source is Rate.SCRIPT and is_shared and progress >= LATE and self._lowest < self._peak == rate:
-            self._warn("the learning rate has warmed up, but is still at its peak as the budget ends. If its schedule "
-                       "has a decay, compute it from learner.progress instead of a loop counter")
+        if self._steps == 1 and info.token_budget and tokens:
+            _check_budget(info, tokens)
+        if self._steps >= LAST_BATCH and self._data is Data.UNKNOWN and (info.learners > 1 or self._is_restart):
+            warn_once("coverage is not checked, so learners may repeat some data and miss the rest: pass the loader "
+                      "as data=, or data=False if the script draws other batches on each learner")
+        if self._steps == LAST_BATCH and self._data is not Data.JOB and info.learners > 1 and not self._sees_batches:
+            announce("the job cannot see the batches, so it cannot check that learners do not train on identical "
+                     "batches: pass the loader as data=, or each batch as learner.step(..., batch=batch)")
 
     @property
-    def _has_seen_batches(self) -> bool:
+    def _sees_batches(self) -> bool:
         return len(set(self._digests)) > 1  # Constant digests are of something else than the batch.
 
-    def _check_data(self) -> None:
-        if self._data is Data.UNKNOWN:
-            self._warn("coverage is not checked, so learners may repeat some data and miss the rest: pass the loader "
-                       "as data=, or data=False if the script draws other batches on each learner")
-        if not self._has_seen_batches:
-            self._warn("the job cannot see the batches, so it cannot check that learners do not train on identical "
-                       "batches: pass the loader as data=, or each batch as learner.step(..., batch=batch)")
 
-    def _warn(self, text: str) -> None:
-        if text not in self._said:
-            self._said.add(text)
-            log.warning("%s", text)
+def _check_budget(info: Info, tokens: int) -> None:
+    steps = info.token_budget / tokens / max(info.learners, 1)
+    if steps < TRAINING_STEPS_MIN:
+        log.warning("the budget of %d lasts fewer than %d steps per learner, since one step counts as %d: raise "
+                    "training.tokenBudget, which counts tokens or samples and not steps", info.token_budget,
+                    TRAINING_STEPS_MIN, tokens)
+    elif steps < FEW_STEPS and info.learners > 1:  # Only the owner knows whether the batch is divided already.
+        announce(f"each of {info.learners} learners takes only about {float(f'{steps:.2g}'):.0f} steps")
 
 
 class DataParallelism:

@@ -1,52 +1,83 @@
-"""Keeps len(loader) and the loop over the loader in agreement inside Learner.epochs.
+"""Keeps len(loader) and the loops over the loader in agreement inside Learner.epochs.
 
-Under DDP a rank knows its batches beforehand, and scripts take their position from `epoch + index / len(loader)`. In a
-job, a learner's share of an epoch depends on the budget and on the others. So the share is planned, and the loop has
-exactly that length for as long as the job keeps to the plan. Once it does not, the loop ends with the job's epoch, and
-the length is whatever makes `index / length` the job's position."""
+Under DDP a rank knows its batches beforehand. In a job, a learner's share of an epoch depends on the budget and on the
+others, so it is planned. What the plan means depends on when the script reads the length:
+
+    before Learner.epochs   The length stays one whole pass, and no loop exceeds it.
+    before the loop         The plan is a promise. The next epoch's plan makes up for its error.
+    only inside the loop    Once the job leaves the plan, `index / length` is the job's position in the epoch.
+"""
 from __future__ import annotations
 
+import dataclasses
 import math
 from collections.abc import Callable
 
+from .library import announce, warn_once
+
 SLACK_OF_EPOCH, SLACK_OF_JOB, SLACK_STEPS = 0.05, 0.01, 2  # How far the job may stray from the plan.
-# The first plan assumes that an epoch is one pass over the data. So many steps show if it is off by this factor.
-MEASURED_STEPS, MISFIT = 3, 1.25
-UPSET = 0.2  # The share of an epoch by which a position from the loop's index is noticeably wrong.
+# The first plan assumes that an epoch is one pass. A promise is broken if it would last longer than both of these.
+OVERRUN_EPOCHS, OVERRUN_OF_JOB = 2.5, 0.05
+MEASURED_SHARE, MEASURED_BATCHES = 0.5, 8  # For a pace. The job's position jumps with the first reports.
+LENGTH_MIN = 100  # Or half a share. Scripts accumulate batches, and log at every `len(loader) // 100`.
+
+
+@dataclasses.dataclass
+class Loop:
+    """One iteration over the loader. It is a training loop from its first step on."""
+
+    drawn: int = 0
+    limit: float = math.inf
+    is_open: bool = True
+    is_promised: bool = False
 
 
 class EpochLength:
-    """The batches of one learner in the current epoch. All its ranks compute the same.
+    """The batches of one learner in the current epoch. All its ranks plan the same.
 
     Args:
         whole: The length of the loader outside `epochs`, which is one pass over the data.
-        count: The number of epochs.
-        keeps_whole: Whether the script still gets `whole` as the length, because it may have built a schedule from it.
+        is_fixed: Whether the script has read that length.
+        passes: The passes over the data in an epoch, as far as they are known.
 
     Attributes:
-        drawn: The batches that the loop has got in this epoch.
-        planned: The batches that it is expected to get.
         holds: Whether the job has kept to the plan in this epoch.
-        has_strayed: Whether it has ever left the plan.
-        is_upset: Whether it has ever strayed far from it.
-        is_read: Whether the script has asked for the length.
+        is_read: Whether the script has read the length in this epoch.
+        is_passing: Whether the latest loop takes no steps.
     """
 
-    def __init__(self, whole: int, learners: int, count: int, keeps_whole: bool) -> None:
-        self.whole, self.keeps_whole, self._slack = whole, keeps_whole, min(SLACK_OF_EPOCH, SLACK_OF_JOB * count)
-        self.planned = self._value = math.ceil(whole / learners)
-        self.drawn = self._trained = self._steps = self._batches = 0
-        self._share = 0.0  # The part of an epoch that all learners train in `_batches` batches each.
-        self.holds = self._saw_start = True
-        self.has_strayed = self.is_upset = self.is_read = False
-        self._in_schedule = False
+    def __init__(self, whole: int, learners: int, count: int, is_fixed: bool, passes: float = 1.0) -> None:
+        self.whole, self.is_fixed, self.passes = whole, is_fixed, passes
+        self._count, self._slack = count, min(SLACK_OF_EPOCH, SLACK_OF_JOB * count)
+        self.planned = self._value = self._share = max(math.ceil(passes * whole / learners - 1e-6), 1)
+        self._margin = self._slack * (learners > 1)  # The job's end should cut the last loop, or its epoch comes again.
+        self._start = self._own = 0.0
+        self._trained, self._step_batches = 0, 1
+        self.holds = True
+        self.is_read = self.is_passing = self._in_schedule = self._is_outdated = False
+        self._read_between = 0  # What the script has read since its last training loop.
+        if is_fixed and learners > 1:
+            announce("len(loader) stays %d, while this learner's loops get about %d batches", whole, self._share)
 
-    def read(self) -> int:
-        """Return len(loader)."""
-        if self._in_schedule:
+    def read(self, loop: Loop | None) -> int:
+        """Return len(loader), given this epoch's training loop."""
+        if self._in_schedule or self.is_passing:
+            self._is_outdated = False
             return self.whole
-        self.is_read = True
-        return self.reported
+        is_after = loop is not None and not loop.is_open
+        if self.is_fixed and is_after and self._share < (1 - self._slack) * self.whole:
+            warn_once("len(loader) stays %d, since it may have been read before learner.epochs, but this learner's "
+                      "training loops have about %d batches: for a mean, count the batches", self.whole, self._share)
+        self.is_read, length = True, self.reported(loop)
+        self._read_between = length if is_after or loop is None else 0
+        return length
+
+    def reported(self, loop: Loop | None) -> int:
+        if self.is_fixed or loop is None:
+            return self.whole if self.is_fixed else self.planned
+        if not loop.is_open:
+            return loop.drawn
+        return max(self._value, loop.drawn) if loop.limit == math.inf else int(loop.limit)
 
     def shield(self, schedule: Callable[[int], float]) -> Callable[[int], float]:
         """Return a scheduler's function that keeps getting the whole length, should it ask at each call. The job
@@ -60,47 +91,45 @@ class EpochLength:
 
         return shielded
 
-    @property
-    def reported(self) -> int:
-        return self.whole if self.keeps_whole else max(self._value, self.drawn)
-
-    @property
-    def differs(self) -> bool:
-        """Whether the loop is known to be noticeably shorter or longer than the loader is outside `epochs`."""
-        is_known = self._steps >= MEASURED_STEPS
-        return is_known and abs(self.planned - self.whole) > max(self._slack * self.whole, SLACK_STEPS)
+    def plan(self, position: float, is_last: bool) -> None:
+        """Plan the rest of an epoch of which the job has trained the share `position`. It is negative if the learner
+        is ahead of the job, and above 1 if it is behind."""
+        rest = 1 - position * (abs(position) > self._slack or not self.holds) + self._margin * is_last
+        self.planned = max(round(rest * self._share), self._shortest)
 
     def begin(self, position: float) -> None:
-        """Begin an epoch of which the job has trained the share `position`."""
-        if not self.holds and self._saw_start and self.drawn:
-            self.planned = self.drawn
-        self._value, self.drawn, self._trained = self.planned, 0, 0
-        self.holds, self._saw_start = True, position < UPSET
+        """Call before each epoch's loops, and after the last ones."""
+        if self._is_outdated:
+            warn_once("the script has read len(loader) as this learner's share of an epoch, and then taken no steps in "
+                      "a whole pass of %d batches: to evaluate, use a second loader, or read the length after that "
+                      "loop", self.whole)
+        self._value, self._start, self._own, self._trained, self._read_between = self.planned, position, 0.0, 0, 0
+        self.holds, self.is_read, self.is_passing = True, False, False
 
-    def step(self, position: float, share: float) -> None:
-        """Note a step. `share` is the part of an epoch that all learners would train in one such step each."""
-        batches, is_first, self._trained = self.drawn - self._trained, self._trained == 0, self.drawn
-        if self.drawn == 0:  # The script reads its batches in another way.
-            self.holds = False
-            return
-        if self._steps < MEASURED_STEPS and not is_first:  # A loader that reads ahead draws more for its first step.
-            self._measure(batches, share)
-        error = abs(self.drawn - position * self.planned)
-        if self.holds and (error <= self._slack * self.planned or error <= SLACK_STEPS * batches):
-            return
-        self.holds, self.has_strayed = False, True
-        self.is_upset |= error > max(UPSET * self.planned, SLACK_STEPS * batches)
-        if position > 0:
-            self._value = max(round(self.drawn / position), self.drawn + 1)
+    def end_pass(self) -> None:
+        """A loop has ended without a step."""
+        self.is_passing, self._is_outdated = True, self._read_between not in (0, self.whole)
 
-    def end(self) -> None:
-        """The loop is over, and a mean over its batches needs their true number."""
-        self._value = self.drawn or self._value
+    def step(self, drawn: int, position: float, own: float) -> None:
+        """Note a step of the training loop. `own` is the share of an epoch that it has trained."""
+        self._step_batches, self._trained, self._own = max(drawn - self._trained, 1), drawn, self._own + own
+        self.is_passing, self._read_between = False, 0
+        self.passes = drawn / (self._own * self.whole) if self._own else self.passes
+        error = abs(drawn - position * self.planned)
+        self.holds &= error <= max(self._slack * self.planned, SLACK_STEPS * self._step_batches)
+        if not self.holds and position > max(self._start, 0):
+            if (position - self._start > MEASURED_SHARE and drawn >= MEASURED_BATCHES) or drawn >= self.planned:
+                self._share = max(round(drawn / (position - self._start)), 1)
+            self._value = max(round(drawn / position), drawn + 1, self._shortest)
 
-    def _measure(self, batches: int, share: float) -> None:
-        self._steps, self._batches, self._share = self._steps + 1, self._batches + batches, self._share + share
-        if self._steps == MEASURED_STEPS and self._batches and self._share > 0:
-            measured = max(round(self._batches / self._share), 1)
-            if not self.planned / MISFIT <= measured <= self.planned * MISFIT:
-                self.planned = self._value = measured
-                self.is_upset |= self.is_read and not self.keeps_whole
+    def breaks_promise(self) -> bool:
+        """Call once the job's epoch is over. Return whether the loop must end, or whole epochs would never come."""
+        if self.planned / self._share + min(self._start, 0) <= max(OVERRUN_EPOCHS, OVERRUN_OF_JOB * self._count):
+            return False
+        warn_once("a training loop has ended with its epoch after %d batches, although len(loader) was %d before it: "
+                  "count the batches, or give training.tokenBudget one pass per epoch", self._trained, self.planned)
+        return True
+
+    @property
+    def _shortest(self) -> int:
+        return max(min(self._share // 2, LENGTH_MIN), min(SLACK_STEPS * self._step_batches, self._share))

@@ -242,7 +242,7 @@ class Handover(abc.ABC):
             log.warning("the optimizer state starts fresh, since no running learner provided it. To keep it when all "
                         "learners stop, set DILOCO_STATE_DIR to a folder on a persistent volume")
         elif self._files is not None and self._files.warning and tried is None:
-            log.warning("%s", self._files.warning)
+            library.announce(self._files.warning)
 
     def _load(self, position: dict[str, Any], parts: int | None = None) -> bool:
         """Load the stored tensors, or those of the first `parts`. Their own position goes to `_rest`."""

@@ -11,6 +11,7 @@ import sys
 import traceback
 from types import TracebackType
 
+from . import patches
 from .library import Refused
 
 TERMINATION_LOG = "/dev/termination-log"  # Kubernetes makes it for each container, and takes at most 4 KiB.
@@ -36,9 +37,7 @@ def describe(kind: type[BaseException], error: BaseException, trace: TracebackTy
 
 def keep(path=TERMINATION_LOG):
     """From now on the exception that ends this process is written to `path`, if that is there and still empty."""
-    show = sys.excepthook
-
-    def write(kind, error, trace):
+    def write(show, kind, error, trace):
         with contextlib.suppress(OSError):
             if os.path.getsize(path) == 0:  # Else another process of this container was first.
                 with open(path, "ab") as file:
@@ -51,4 +50,4 @@ def keep(path=TERMINATION_LOG):
         if isinstance(error, Refused) and os.environ.get("DILOCO_INCARNATION"):
             sys.exit(EXIT_REFUSED)
 
-    sys.excepthook = write
+    patches.wrap(sys, "excepthook", write)

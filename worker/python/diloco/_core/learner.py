@@ -12,8 +12,10 @@ from typing import Any
 from . import library
 from .audit import Audit
 from .checks import Checks, Data
+from .epochs import Epochs
 from .member import BaseMember
 from .progress import Progress
+from .rate_judge import RateJudge, Source
 from .tensors import roles_text
 
 # So many refused pushes in a row, and a learner is beyond help: where its parameters are not finite, and where they
@@ -35,20 +37,20 @@ class BaseLearner(BaseMember):
     _checks: Checks  # Set together with `_audit`.
     _steps, _steps_after_end, _scale_told = 0, 0, 1.0
     _vote_due: float | None = None  # The time of the next vote, once the script has called `finish`.
-    _has_looked = False  # Whether the script has read `progress` or `steps` since the last step.
+    _source = Source.LOOP  # What the script has read of `progress` and `steps` since the last step.
 
     @property
     def progress(self) -> float:
         """The share of the job's token budget that all learners have trained, from 0 to 1. It moves at every step and
         is the same on all ranks. Without a job it stays 0."""
-        self._has_looked = True
+        self._source = Source.JOB
         return min(self._progress.tokens / self.info.token_budget, 1.0) if self.info.token_budget else 0.0
 
     @property
     def steps(self) -> int:
         """Calls of `step` so far, including those of the learner whose state this one continues. Use it in place of a
         loop counter, which starts over in every process."""
-        self._has_looked = True
+        self._source = max(self._source, Source.STEPS)
         return self._steps if self._state is None else self._state.steps
 
     @property
@@ -58,8 +60,8 @@ class BaseLearner(BaseMember):
 
     def metrics(self) -> dict[str, float]:
         """What is known since the last call, as a flat dict for any logger; empty without a job."""
-        has_looked, metrics = self._has_looked, super().metrics()
-        self._has_looked = has_looked
+        source, metrics = self._source, super().metrics()
+        self._source = source
         return metrics
 
     def finish(self) -> None:
@@ -75,7 +77,7 @@ class BaseLearner(BaseMember):
         if self.ended is not None:
             self._steps_after_end = -1  # The script goes on until `step` returns False, as it should.
         elif self.ranks.is_leader:
-            library.log.warning("a learner has asked to stop early, and trains on until most learners have asked too")
+            library.announce("a learner has asked to stop early, and trains on until most learners have asked too")
 
     @contextlib.contextmanager
     def paused(self, seconds: float = math.inf) -> Iterator[None]:
@@ -110,9 +112,19 @@ class BaseLearner(BaseMember):
         """Call on the leader, with the script's `data` argument."""
         library.announce(roles_text(self._exchange.tensors))
         note = functools.partial(self._link.call, "note")
-        self._audit = Audit(self.info.learner, note)
+        self._audit, self._judge = Audit(self.info.learner, note), RateJudge(self.info.tokens_all > 0)
         self._checks = Checks(Data.UNKNOWN if data is None else Data.SCRIPT if data is False else Data.JOB,
                               self.info.tokens_all > 0, note)
+
+    def _report(self, tokens: int, rate: float | None, source: Source, epochs: Epochs | None = None) -> None:
+        """Call on the leader after a step. `source` is what the framework knows about the rate's origin."""
+        assert self._audit is not None
+        source, progress = max(source, self._source), self.progress
+        if rate is not None and self.info.token_budget:
+            self._judge.step(rate, source, progress, self.info.sharing_learners, epochs)
+        self._audit.step(rate, progress, is_adrift=self._judge.has_warned, is_main=bool(self.info.is_main),
+                         lost=self._state.registry.lost)
+        self._checks.step(self.info, tokens)
 
     def _step(self, tokens: int, loss: float, used: int, scale: float) -> int:
         if scale != self._scale_told:
@@ -175,8 +187,8 @@ class BaseLearner(BaseMember):
             return False
         self.ended = "left before the job's end"
         self._notice.end()
-        advice = "" if getattr(sys, "last_value", None) else (  # An exception has ended the program, and was shown.
-            f". To train to the end, go through the data again and again until {self._LOOP_ENDS}")
-        library.log.warning("this learner leaves the job before its end%s", advice)
-        has_failed = not advice or isinstance(sys.exc_info()[1], Exception)
+        has_failed = bool(getattr(sys, "last_value", None)) or isinstance(sys.exc_info()[1], Exception)
+        if not has_failed and not self._notice.came:
+            library.log.warning("this learner leaves the job before its end. To train to the end, go through the data "
+                                "again and again until %s", self._LOOP_ENDS)
         return self.ranks.size == 1 and not has_failed  # Several ranks need not close together.

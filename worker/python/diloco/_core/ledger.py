@@ -131,7 +131,7 @@ class Leases:
                     link.call("find_bookmark", key, position, text, len(text))
                     texts.append(text.value.decode(errors="replace"))
             except library.JobAbsent as error:
-                library.log.warning("this learner rereads data to reach its place in the stream: %s", error)
+                library.announce("this learner rereads data to reach its place in the stream: %s", error)
             return texts + [""] * (len(keys) - len(texts))
 
         return list(self._run(work))

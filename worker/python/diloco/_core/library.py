@@ -27,6 +27,7 @@ OVERLAPS, DIFFERENCE, MERGED, REBASE, MIX, FAITHFUL = 1, 2, 4, 8, 16, 32  # enum
 ORTHOGONALIZES, SEPARATES_BUFFERS = 1, 2  # enum diloco_shards_ability
 
 log = logging.getLogger("diloco")
+_warned: set[str] = set()
 LEVELS = (logging.DEBUG, logging.INFO, logging.WARNING, logging.ERROR)  # By libdiloco's number for them.
 
 
@@ -225,12 +226,19 @@ FUNCTIONS = {
 }
 
 
-def announce(text: str) -> None:
+def announce(text: str, *values: object) -> None:
     """Log a decision that every learner's log should have, also if the script has not configured logging."""
     if log.isEnabledFor(logging.INFO) or log.level:
-        log.info("%s", text)
+        log.info(text, *values)
     else:
-        print(f"diloco: {text}", file=sys.stderr, flush=True)
+        print("diloco: " + (text % values if values else text), file=sys.stderr, flush=True)
+
+
+def warn_once(text: str, *values: object) -> None:
+    """Log a warning, unless this process has done so with any values."""
+    if text not in _warned:
+        _warned.add(text)
+        log.warning(text, *values, stacklevel=2)
 
 
 def in_job():

@@ -5,12 +5,13 @@ imports PyTorch itself. A loader that it has not watched from the start counts a
 from __future__ import annotations
 
 import contextlib
-import functools
 import gc
 import sys
 import weakref
 from collections.abc import Iterator
 from typing import Any
+
+from . import patches
 
 _measured: weakref.WeakValueDictionary[int, Any] = weakref.WeakValueDictionary()
 _probes: list[list[Any]] = []  # While the package itself asks, the objects that are reached go here instead.
@@ -25,7 +26,7 @@ class _Watch:
         if not self.is_on and hasattr(data := sys.modules.get("torch.utils.data"), "BatchSampler"):
             self.is_on = True
             for kind in _kinds(data):
-                _wrap(kind)
+                patches.wrap(kind, "__len__", _length)
 
 
 def _kinds(data: Any) -> tuple[type, ...]:
@@ -33,18 +34,12 @@ def _kinds(data: Any) -> tuple[type, ...]:
     return data.DataLoader, data.BatchSampler
 
 
-def _wrap(kind: Any) -> None:
-    original = kind.__len__
-
-    @functools.wraps(original)
-    def length(self: Any) -> Any:
-        if _probes:
-            _probes[-1].append(self)
-        else:
-            _measured[id(self)] = self
-        return original(self)
-
-    kind.__len__ = length
+def _length(original: Any, loader: Any) -> Any:
+    if _probes:
+        _probes[-1].append(loader)
+    else:
+        _measured[id(loader)] = loader
+    return original(loader)
 
 
 def watch() -> None:

@@ -18,17 +18,15 @@ from multiprocessing import forkserver, resource_tracker
 from multiprocessing.process import BaseProcess
 from typing import Any
 
+from . import patches
+
 PR_SET_PDEATHSIG = 1  # From <linux/prctl.h>.
 
 
 @functools.cache
 def shield(is_wanted: Callable[[], bool]) -> None:
     """From now on, protect each worker that starts while `is_wanted()` holds, whichever loader it belongs to."""
-    kind: Any = BaseProcess
-    start = kind.start
-
-    @functools.wraps(start)
-    def shielding_start(process: Any) -> None:
+    def shielding_start(start: Any, process: Any) -> None:
         if getattr(getattr(process, "_target", None), "__name__", "") != "_worker_loop" or not is_wanted():
             start(process)
             return
@@ -43,7 +41,7 @@ def shield(is_wanted: Callable[[], bool]) -> None:
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
-    kind.start = shielding_start
+    patches.wrap(BaseProcess, "start", shielding_start)
 
 
 @functools.cache

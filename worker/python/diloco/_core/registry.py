@@ -20,7 +20,7 @@ class Registry(dict[str, Entry]):
     """Entries by their key in the stored state. They are restored in the order in which they were added.
 
     Attributes:
-        lost: The names of what was not carried over when this learner joined a job under way.
+        lost: The names of essential state that was not carried over when this learner joined a job under way.
         is_incomplete: Whether something essential was not carried over, at any stage of the job.
     """
 
@@ -42,6 +42,6 @@ class Registry(dict[str, Entry]):
 
     def restore(self, captured: dict[str, Any], is_under_way: bool) -> None:
         for key, entry in self.items():
-            if not entry.restore(captured.get(key)):
-                self.is_incomplete |= key in self.essential_keys
-                self.lost += entry.names() if is_under_way else []
+            if not entry.restore(captured.get(key)) and key in self.essential_keys:
+                self.is_incomplete = True
+                self.lost += entry.names() if is_under_way and key != "schedule" else []  # That one is estimated.

@@ -33,8 +33,8 @@ class Batch:
 
 
 def warn_of_varying_start() -> None:
-    library.log.warning("the stream starts with a different batch each time. Random augmentation is harmless, but if "
-                        "its order varies, learners will repeat some items and miss others: seed it in __iter__")
+    library.announce("the stream starts with a different batch each time. Random augmentation is harmless, but if "
+                     "its order varies, learners will repeat some items and miss others: seed it in __iter__")
 
 
 class BaseStream:

@@ -140,8 +140,8 @@ class BaseReader(abc.ABC):
         if self._batches is None:
             self._open(start)
         if position - self.place.position > _LONG_SKIP:
-            library.log.warning("skipping %d batches to reach this learner's place in the stream. Small shards or a "
-                                "state_dict() make that fast: see diloco.Shards", position - self.place.position)
+            library.announce("skipping %d batches to reach this learner's place in the stream. Small shards or a "
+                             "state_dict() make that fast: see diloco.Shards", position - self.place.position)
 
     def _open(self, place: Place, state: object = None) -> None:
         self.close()
@@ -180,15 +180,15 @@ class BaseReader(abc.ABC):
             batch = self._draw()
             is_next = self.digest(batch) == saved["next"]
         except Exception as error:  # The state may be from a machine with other paths or workers.
-            library.log.warning("the stream has rejected its stored state: %r", error)
+            library.announce("the stream has rejected its stored state: %r", error)
             batch, is_next = END, False
         if self._holds_in_pool(is_next) and self._batches is not None:
             self._batches = itertools.chain([batch], self._batches)
             self._restored = place
             self._join_pool()
             return True
-        library.log.warning("the stream's state_dict() does not reproduce its next batch, so resuming has to reread "
-                            "data. Include buffers and random generators in the state")
+        library.announce("the stream's state_dict() does not reproduce its next batch, so resuming has to reread "
+                         "data. Include buffers and random generators in the state")
         self._trusts_state = False
         self.close()
         return False

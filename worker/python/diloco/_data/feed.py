@@ -2,21 +2,27 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import os
+import types
+from collections.abc import Mapping
 from typing import Any
 
 import torch
 
 from .._core import loader_lengths
 from .._core.bookmarks import Bookmarks, default_folder
-from .._core.checks import Checks
+from .._core.checks import Checks, DataParallelism
 from .._core.ledger import Leases
 from .._core.registry import Entry, Registry
 from ..data import Sampler
 from ..ranks import Ranks
+from ..shards import local
 from . import fingerprint, loaders
 from .order import ScriptOrder
 from .stream import Stream
+
+_NO_STATE = types.SimpleNamespace(state_dict=dict, load_state_dict=lambda _: None)
 
 
 class Feed:
@@ -24,8 +30,16 @@ class Feed:
 
     def __init__(self, data: Any, data_parallel: int) -> None:
         self._source = None if data is None else Sampler.of(data)
+        self._parallelism: DataParallelism | None = None
         self.data_parallel = data_parallel
         self._hooks: list[Any] | None = None  # None before the first step.
+
+    def without_loader(self, state: Any) -> Any:
+        """Return `state=` with a stand-in for the loader: the job keeps its position, and state_dict() starts it."""
+        if self._source is None or not isinstance(state, Mapping):
+            return state
+        loader = loaders.unwrap(getattr(self._source, "_loader", self._source))
+        return {name: _NO_STATE if loaders.unwrap(owner) is loader else owner for name, owner in state.items()}
 
     def prepare(self, ranks: Ranks) -> None:
         """Call on every rank before joining."""
@@ -82,11 +96,18 @@ class Feed:
         elif self._source is not None:
             self._source.begin(Leases(learner, has_ranks).take, has_ranks)
 
-    def shares(self) -> int:
-        """Return into how many shares the loader is known to divide a learner's data."""
+    def find_data_parallelism(self, are_whole: bool) -> None:
+        """For a script that runs its own collectives: ask the loader, or else compare the ranks' first losses."""
         if isinstance(self._source, Stream):
-            return self._source._survey.shares.size if self._source._survey and self._source._ranks else 1
-        return 1 if self._source is None else int(self._source.ranks)
+            self.data_parallel = self._source._survey.shares.size if self._source._survey and self._source._ranks else 1
+        elif self._source is not None:
+            self.data_parallel = int(self._source.ranks)
+        self._parallelism = DataParallelism(self._ranks, are_whole) if self.data_parallel == 1 else None
+
+    def compare_losses(self, loss: Any) -> None:
+        if self._parallelism is not None and not self._parallelism.is_settled:
+            own = local(loss.detach()) if isinstance(loss, torch.Tensor) else loss
+            self.data_parallel = self._parallelism.step(math.nan if own is None else float(own))
 
     def show_batch(self, checks: Checks, model: torch.nn.Module, batch: Any) -> None:
         """Call on rank 0 after a step, with its batch if the script has passed it. Otherwise hooks see the model's

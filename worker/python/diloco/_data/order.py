@@ -125,7 +125,7 @@ class ScriptOrder:
         oldest, found = self._chunks[0][0], list[Any]()
         if first < oldest and not self._has_warned:
             self._has_warned = True
-            library.log.warning("a data lease from long ago has returned, and newer draws of the sampler replace it")
+            library.announce("a data lease from long ago has returned, and newer draws of the sampler replace it")
         while len(found) < count:
             position = oldest + (first + len(found) - oldest) % (self._end - oldest)
             start, _, items = next(chunk for chunk in reversed(self._chunks) if chunk[0] <= position)
@@ -142,10 +142,10 @@ class ScriptOrder:
             self._move_to(start)
         elif is_nearer or (is_far and position > self._end + 2 * (self.length or position)):
             self._starts = []
-            library.log.warning("%s has no state that it can continue from, so joining draws all its earlier passes "
-                                "again. Keep its state in attributes that are numbers or random generators. If its "
-                                "draws differ between ranks, set DILOCO_STATE_DIR to a shared folder",
-                                type(self._sampler).__name__)
+            library.announce("%s has no state that it can continue from, so joining draws all its earlier passes "
+                             "again. Keep its state in attributes that are numbers or random generators. If its "
+                             "draws differ between ranks, set DILOCO_STATE_DIR to a shared folder",
+                             type(self._sampler).__name__)
 
     def _saved(self, position: int) -> PassStart | None:
         """Return this rank's last bookmark before `position`."""

@@ -15,7 +15,7 @@ import numpy as np
 
 from .._core import audit, library, transport
 from .._core.arithmetic import INT2, INT4
-from .._core.checks import Rate, check_total
+from .._core.checks import check_total
 from .._core.evaluator import BaseEvaluator
 from .._core.learner import BaseLearner
 from .._core.ledger import Leases
@@ -24,6 +24,7 @@ from .._core.masks import Masks
 from .._core.member import BaseMember
 from .._core.notice import Notice
 from .._core.progress import Progress
+from .._core.rate_judge import Source
 from .._core.tensors import frozen_word
 from . import arrays, tensors, trees
 from .exchange import Exchange
@@ -280,12 +281,11 @@ class Learner(BaseLearner, JaxMember):
         self._notice.step(self.ranks)
         self._state.stepped(tokens, self.info)
         if self._audit is not None:
-            self._audit.step(rate, self.progress, is_paced=self._is_paced, is_main=bool(self.info.is_main),
-                             lost=self._state.registry.lost)
             if batch is not None and self._checks.wants_batch:
                 self._checks.see(digest(batch))
-            source = Rate.WATCHED if self._is_paced else Rate.COUNTER if self._state.has_schedule else Rate.SCRIPT
-            self._checks.step(self.info, tokens, self.progress, rate, source)
+            if self._state.has_schedule and not self._is_paced and not self._checks.is_early:
+                self._judge.hidden_schedule(self.info.learners)
+            self._report(tokens, rate, Source.JOB if self._is_paced else Source.STEPS)
         self._advance(tokens, functools.partial(self._step, tokens, math.nan if number is None else number, used, 1.0))
         if self._is_finishing:
             super().finish()
@@ -294,6 +294,7 @@ class Learner(BaseLearner, JaxMember):
         self._state.follow(self.progress, self.info)
         if self._data is not None:
             self._data.fill()
+        self._source = Source.LOOP
         if self.ended is None:
             self._ramp.remember(self._exchange.leaves)
         return self._trees()

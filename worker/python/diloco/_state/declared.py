@@ -8,7 +8,7 @@ from typing import Any
 
 import torch
 
-from .._core.library import Error, log
+from .._core.library import Error
 from .._optim import objects
 from ..ranks import Ranks
 from ..shards import box_of, local
@@ -66,13 +66,11 @@ class Declared:
     def capture(self, is_late: bool) -> Any:
         return None if is_late and self.tensors else self._checked()[0]  # The rest is of no use without the tensors.
 
-    def restore(self, captured: Any, has_tensors: bool, is_under_way: bool) -> bool:
+    def restore(self, captured: Any, has_tensors: bool) -> bool:
         arrived, self._arriving = self._arriving or {}, None
         if captured is not None and (has_tensors or not self.tensors):
             self._owner.load_state_dict(_decode(captured, arrived))
             return True
-        if is_under_way:
-            log.warning("state[%r] starts over, since no trusted learner and no file provided it", self.name)
         return False
 
     def _checked(self) -> tuple[Any, dict[str, torch.Tensor]]:

@@ -10,7 +10,7 @@ from typing import Any
 
 import torch
 
-from .._core import audit
+from .._core import audit, patches
 from .._libraries import pytorch
 
 
@@ -35,11 +35,8 @@ def watch_torch_save() -> None:
 
 
 def _watch(module: ModuleType, name: str, path_index: int) -> None:
-    original: Any = getattr(module, name, None)
-
-    def write(*arguments: Any, **options: Any) -> Any:
+    def write(original: Any, *arguments: Any, **options: Any) -> Any:
         audit.wrote(arguments[path_index] if path_index < len(arguments) else None)
         return original(*arguments, **options)
 
-    if original is not None:
-        setattr(module, name, write)
+    patches.wrap(module, name, write)

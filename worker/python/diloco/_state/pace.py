@@ -2,7 +2,7 @@
 
 A scheduler counts one learner's steps, which says little about the job once learners come, go or shrink. If its length
 is declared, or shows in the values of its function, it is stepped ahead or held back so that it ends with the budget.
-Otherwise the script is warned of a drift.
+Otherwise _core/rate_judge.py warns of a drift.
 """
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ import torch
 from torch.optim import lr_scheduler
 
 from .._core.checks import decay_end
-from .._core.library import log
+from .._core.rate_judge import MISMATCH_MAX, Source
 from .._libraries.pytorch import inner_schedulers, last_milestone
 from .._optim import deepspeed
 from .._optim.adapter import set_rates
@@ -25,13 +25,10 @@ STRETCH_MAX = 8  # A length that is further from the job's than this factor is n
 SEARCH_MAX = 1024  # The end of a function's decay is sought up to this multiple of the job's length.
 SLACK = 0.01  # Share of the remaining length by which a scheduler may be off, so an undisturbed job is left alone.
 MEASURED_STEPS = 16  # Steps may differ in size.
-MISMATCH_MAX = 1.25
-DRIFT_MAX, DRIFT_STEPS_MIN = 0.02, 20
-_FIX = "compute the rate from learner.progress, as in LambdaLR(optimizer, lambda _: 1 - learner.progress)"
-FEW_EPOCHS = 10  # A restart begins its epoch again, which matters in a job with fewer.
 QUIET_STEPS = 4  # A scheduler that rests for so long after a move is stepped per epoch.
 _ENDLESS = (lr_scheduler.ConstantLR, lr_scheduler.LinearLR, lr_scheduler.CyclicLR,
             lr_scheduler.CosineAnnealingWarmRestarts, lr_scheduler.ReduceLROnPlateau)
+_GEOMETRIC = (lr_scheduler.StepLR, lr_scheduler.ExponentialLR, lr_scheduler.MultiplicativeLR)
 
 
 class JobPace(NamedTuple):
@@ -133,28 +130,30 @@ class Pace:
     Attributes:
         follows: Whether the scheduler follows the job.
         start: The position at which the job began.
-        has_warned: Whether it was found to miss the budget's end.
+        move: The script's scheduler steps per training step, once they are known.
+        job_steps: The job's length in scheduler steps, once it is measured.
+        planned: The same, when the job began.
     """
 
     def __init__(self, scheduler: Any, is_alone: bool) -> None:
         self.scheduler, self.length = scheduler, _length_of(scheduler) if is_alone else 0
-        self.follows = self._fits = self.has_warned = self._followed = False
-        self.start = 0
+        self.follows = self._fits = self._followed = False
+        self.start, self.is_alone = 0, is_alone
         self._may_measure = is_alone and not self.length
-        self._planned = 0.0  # The job's length in scheduler steps, as measured when it began.
+        self.job_steps = self.planned = 0.0
         self._first = self._last = _Snapshot(scheduler)
         self._position: int | None = None
-        self._move = self._steps = 0  # The script's scheduler steps per training step, once they are known.
-        self._has_moved = self._is_judged = self._is_restored = False
-        self._moved_at = -QUIET_STEPS
+        self.move = self._steps = 0
+        self._has_moved = False
+        self._moved_at, self._decays = -QUIET_STEPS, (0.0, False)
 
     def capture(self) -> list[Any]:
-        return [self.follows, self._fits, self._planned]
+        return [self.follows, self._fits, self.planned]
 
     def restore(self, captured: list[Any], is_steady: bool) -> None:
         """Continue from another process, so that even the first step has the right rate."""
-        (follows, fits, planned), self._is_restored = captured, True
-        self._followed, self._planned = bool(follows or (fits and not is_steady)), float(planned)
+        follows, fits, planned = captured
+        self._followed, self.planned = bool(follows or (fits and not is_steady)), float(planned)
         self.follows = self.length > 0 and self._followed
 
     def step(self, job: JobPace) -> None:
@@ -162,38 +161,59 @@ class Pace:
         position, self._steps = position_of(self.scheduler), self._steps + 1
         move = 0 if self._position is None else position - self._position
         if move > 0 and self._has_moved:  # Two in a row: it is not stepped once per epoch.
-            self._move = self._move or move
+            self.move = self.move or move
         self._has_moved, self._moved_at = move > 0, self._steps if move > 0 else self._moved_at
-        if self._steps == self._moved_at + QUIET_STEPS and not (self._move or self._is_judged or job.has_epochs):
-            self._judge_epochs(job)
-        if self.follows and self._move and not 0 <= move <= self._move:  # The script sets the position, as by step(n).
+        if self.follows and self.move and not 0 <= move <= self.move:  # The script sets the position, as by step(n).
             self.length, self.follows = 0, False
-        if self._move:
-            steps = self.start + job.steps * self._move
+        if self.move:
+            steps = self.start + job.steps * self.move
             if self._may_measure:
                 self._measure(steps)
             self._fits = self.length / STRETCH_MAX <= steps <= self.length * STRETCH_MAX
             self.follows = self.follows or (self._fits and not job.is_steady)
-            if not self.follows and not self._is_judged and self._steps >= MEASURED_STEPS:
-                self._judge(job, steps)
+            if not self.follows and self._steps >= MEASURED_STEPS:
+                self.job_steps, self.planned = steps, self.planned or steps
         if self.follows:
             self._follow(job.progress)
             position = position_of(self.scheduler)
         self._position = position
 
     @property
-    def counts_steps(self) -> bool:
-        return self._move > 0
+    def position(self) -> int:
+        return position_of(self.scheduler)
+
+    @property
+    def source(self) -> Source:
+        if self.follows or (self.move and not self.length and isinstance(self.scheduler, _ENDLESS + _GEOMETRIC)):
+            return Source.JOB
+        return Source.STEPS if self.move else Source.LOOP if self.counts_epochs else Source.JOB
+
+    @property
+    def has_ended_epoch(self) -> bool:
+        """True once for each move of a scheduler that is stepped per epoch."""
+        return not self.move and self._steps == self._moved_at + QUIET_STEPS > 0
 
     @property
     def counts_epochs(self) -> bool:
-        return not self._move and not isinstance(self.scheduler, lr_scheduler.ReduceLROnPlateau)
+        return not self.move and not isinstance(self.scheduler, lr_scheduler.ReduceLROnPlateau)
+
+    def decays_within(self, length: float) -> bool:
+        """The last answer is kept, since it takes calls of the script's function."""
+        if self._decays[0] != length:
+            self._decays = length, _decays_by_position(self.scheduler, round(length))
+        return self._decays[1]
+
+    def mark(self) -> None:
+        """Remember the present state, because the script's next step of the scheduler may have to be undone."""
+        self._last = _Snapshot(self.scheduler)
 
     def position_at(self, progress: float, end: float) -> float:
         return self.start + progress * (end - self.start)
 
     def move_to(self, position: int) -> None:
         """Step the scheduler to `position`, from an earlier state if that lies behind it."""
+        if self._position is not None and not self.move:  # Only the script's own moves show what it counts.
+            self._position += position - self.position
         if position < position_of(self.scheduler):
             (self._last if self._last.position <= position else self._first).restore()
         for _ in range(min(position - position_of(self.scheduler), REPLAY_MAX)):
@@ -208,36 +228,10 @@ class Pace:
 
     def _follow(self, progress: float) -> None:
         target, position = self.position_at(progress, self.length), position_of(self.scheduler)
-        slack = (1 - progress) * max(SLACK * self.length, 2 * self._move)
+        slack = (1 - progress) * max(SLACK * self.length, 2 * self.move)
         lowest, highest = round(target - slack), min(round(target + slack), self.length)
         if not lowest <= position <= highest:
             self.move_to(min(max(position, lowest), highest))
-        if position_of(self.scheduler) + self._move > highest:  # The script's next step may have to be undone.
-            self._last = _Snapshot(self.scheduler)
+        if position_of(self.scheduler) + self.move > highest:
+            self.mark()
         hold_at_end(self.scheduler)
-
-    def _judge_epochs(self, job: JobPace) -> None:
-        """Warn once if a scheduler that counts this learner's passes over the data will miss the job's."""
-        position, due = position_of(self.scheduler), job.progress * self.length
-        is_disturbed = not job.is_steady or (self._is_restored and position < FEW_EPOCHS * job.progress)
-        if (abs(position - due) > max(1.5, (MISMATCH_MAX - 1) * due) if self.length
-                else is_disturbed and _decays_by_position(self.scheduler, round(position / job.progress) + 2)):
-            self._warn("the learning rate scheduler %s counts this learner's epochs, so it will not end with the "
-                       "budget: loop with `for epoch in learner.epochs(n)`", type(self.scheduler).__name__)
-
-    def _judge(self, job: JobPace, steps: float) -> None:
-        """Warn once if the scheduler will not end with the budget."""
-        name, self._planned = type(self.scheduler).__name__, self._planned or steps
-        if self.length and not self.length / MISMATCH_MAX <= steps <= self.length * MISMATCH_MAX:
-            self._warn("%s lasts %d steps, but the job's budget lasts about %.0f: make them equal, or %s", name,
-                       self.length, float(f"{steps:.2g}"), _FIX)
-        elif not job.is_steady and (abs(position_of(self.scheduler) - self.position_at(job.progress, self._planned))
-                                    > max(DRIFT_MAX * self._planned, DRIFT_STEPS_MIN * self._move)):
-            self._is_judged = True
-            if _decays_by_position(self.scheduler, round(self._planned)):
-                self._warn("%s counts this learner's steps, which have drifted from the job's tokens, so it will not "
-                           "end with the budget: %s", name, _FIX)
-
-    def _warn(self, text: str, *values: object) -> None:
-        self._is_judged = self.has_warned = True
-        log.warning(text, *values)

@@ -14,7 +14,9 @@ from typing import Any
 import torch
 from torch.optim import lr_scheduler
 
+from .._core.audit import Audit
 from .._core.library import log
+from .._core.rate_judge import RateJudge, Source
 from .._libraries.pytorch import Scheduler
 from .._optim import deepspeed, objects
 from .._optim.adapter import Adapter, set_rates
@@ -46,18 +48,19 @@ class Schedule:
         self._schedulers: list[Any] = []
         self._origin = ""  # A digest of the configuration, once the schedulers are known.
         self._received: dict[str, Any] | None = None
-        self._is_late = self._is_pending = self._counts_steps = False
+        self._is_late = self._is_pending = False
         self._start: list[int] = []
         self._epoch: int | None = None
         self._at_epoch: list[int] = []  # The positions when that epoch began.
-        self._steps = self._job_start = 0
+        self._steps = self._job_start = self._job_steps = self.lag = 0
         self._paces: list[Pace] = []
+        self._plateau: tuple[Any, float] | None = None  # A ReduceLROnPlateau and its first rate.
         self.is_paced = False  # Whether a framework's callback moves the schedulers with the job.
         self._attach(is_last_chance=False)
 
     def begin(self, received: dict[str, Any] | None, is_late: bool, job: JobPace) -> None:
         """Continue from what another process has captured. `is_late`: the job has trained already."""
-        self._at_start = job
+        self._at_start = self._job = job
         self._received, self._is_late, self._is_pending = received, is_late, received is not None
         if received is not None and received["origin"] == self._origin:
             self._continue()
@@ -76,12 +79,27 @@ class Schedule:
     def begin_epoch(self, epoch: int) -> None:
         """Call when Learner.epochs yields. If it yields an epoch again, the step of a per-epoch scheduler is undone."""
         self._continue()
+        self.follow_epoch(0)
         for pace, position in zip(self._paces, self._at_epoch if epoch == self._epoch else ()):
             if pace.counts_epochs:
                 pace.move_to(position)
         self._epoch, self._at_epoch = epoch, [position_of(pace.scheduler) for pace in self._paces]
 
+    def follow_epoch(self, lag: int, is_loop_over: bool = False) -> None:
+        """Keep per-epoch schedulers in the job's epoch while it is `lag` ahead of the script's."""
+        if lag != self.lag and self._steps > WATCHED_STEPS and (self.lag or all(
+                pace.counts_epochs and pace.is_alone and pace.position == self._epoch for pace in self._paces)):
+            for pace in self._paces:
+                if lag > self.lag == 0:
+                    pace.mark()
+                pace.move_to(pace.position + lag - self.lag)
+            self.lag = lag
+        for pace in self._paces if is_loop_over else ():
+            if pace.counts_epochs:
+                pace.mark()
+
     def replace_functions(self, replace: Callable[[Any], Any]) -> None:
+        self._continue()  # Finds the schedulers that are newer than the learner.
         for pace in self._paces:
             replace_functions(pace.scheduler, replace)
 
@@ -95,20 +113,19 @@ class Schedule:
 
     def stepped(self, steps: int) -> None:
         """Note a training step. `steps` is how many a learner has made that was there from the start."""
-        self._steps += 1
+        self._steps, self._job_steps = self._steps + 1, steps
         if self._steps <= WATCHED_STEPS:
             self._continue()
             if self._is_estimating:
                 self._estimate(steps)
             if not self._is_estimating:
                 self._adapter.release()
-        elif self._steps == WATCHED_STEPS + 1 and steps > SETTLED_STEPS:
-            self._warn_of_restart()
         for scheduler in self._schedulers:
             hold_at_end(scheduler)
 
     def follow(self, job: JobPace) -> None:
         """Call after the job has heard of a training step."""
+        self._job = job
         if not self.is_paced and not self._is_estimating:
             for pace in self._paces:
                 pace.step(job)
@@ -119,23 +136,20 @@ class Schedule:
             if pace.scheduler is scheduler and abs(position_of(scheduler) - position) > tolerance:
                 pace.move_to(position)
 
-    @property
-    def follows_job(self) -> bool:
-        return self.is_paced or (bool(self._paces) and all(pace.follows for pace in self._paces))
-
-    @property
-    def has_known_scheduler(self) -> bool:
-        return bool(self._paces)
-
-    @property
-    def counts_steps(self) -> bool:
-        """Whether a scheduler is seen to move at every step."""
-        self._counts_steps = self._counts_steps or any(pace.counts_steps for pace in self._paces)
-        return self.is_paced or self._counts_steps
-
-    @property
-    def is_adrift(self) -> bool:
-        return any(pace.has_warned and not pace.follows for pace in self._paces)
+    def report(self, judge: RateJudge, audit: Audit) -> Source:
+        """Call on the leader after a step. Return what sets the rate."""
+        is_settled = self._steps == WATCHED_STEPS + 1 and self._job_steps > SETTLED_STEPS
+        if is_settled and self._received is not None and not self._schedulers:
+            for now, before in zip(self._rates(), self._received["rates"]):
+                judge.resumed(now, before)
+        for pace in self._paces:
+            judge.scheduler(pace, self._job)
+        if self._plateau is not None:
+            scheduler, first = self._plateau
+            audit.plateau(position_of(scheduler), scheduler.optimizer.param_groups[0]["lr"] / first)
+        if self.is_paced or self.lag and self._paces:
+            return Source.JOB
+        return max((pace.source for pace in self._paces), default=Source.LOOP)
 
     @property
     def _is_estimating(self) -> bool:
@@ -167,6 +181,8 @@ class Schedule:
             self._paces = [Pace(scheduler, owners.count(id(scheduler.optimizer)) == 1) for scheduler in found
                            if isinstance(scheduler, (Scheduler, *deepspeed.scheduler_classes()))
                            and hasattr(scheduler, "optimizer")]
+            self._plateau = next(((one, rate) for one in found if isinstance(one, lr_scheduler.ReduceLROnPlateau)
+                                  and isinstance(rate := one.optimizer.param_groups[0]["lr"], float) and rate), None)
             self._origin = hashlib.sha256(repr((self._rates(), self._states())).encode()).hexdigest()
 
     def _continue(self) -> None:
@@ -214,15 +230,6 @@ class Schedule:
                         "step, and no learner or file has its state. Set DILOCO_STATE_DIR to a folder that survives "
                         "restarts, or compute the rate from learner.progress",
                         type(self._schedulers[moves.index(0)]).__name__, steps)
-
-    def _warn_of_restart(self) -> None:
-        if self._schedulers or self._received is None:
-            return
-        for now, before in zip(self._rates(), self._received["rates"]):
-            if not before / 2 <= now <= before * 2:
-                log.warning("the learning rate is %.3g, but the job had reached %.3g. If the script computes it from "
-                            "a loop counter, use learner.steps or learner.progress instead", now, before)
-                return
 
     def _is_rate_unknown(self) -> bool:
         self._continue()

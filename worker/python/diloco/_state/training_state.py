@@ -8,6 +8,7 @@ from typing import Any
 import torch
 
 from .._core import library
+from .._core.epochs import Epochs
 from .._core.handover import Handover, Storage
 from .._core.library import Error, Info, log
 from .._core.registry import Entry
@@ -47,6 +48,7 @@ class TrainingState(Handover):
                  declared: Mapping[str, Any], masters: Masters) -> None:
         self.adapter = Adapter(masters)
         self.epoch: int | None = None  # The one that Learner.epochs has yielded last.
+        self.passes = 1.0  # Over the data, in each of those epochs.
         self._ranks, self._tensors = ranks, tensors
         order = {id(tensor): i for i, entry in enumerate(tensors) for tensor in (entry.in_model, entry.tensor)}
 
@@ -115,7 +117,7 @@ class TrainingState(Handover):
     def _add_declared(self, state: Declared) -> None:
         self.registry[f"state/{state.name}"] = Entry(
             lambda: [state.name], state.capture,
-            lambda captured: state.restore(captured, self._has_tensors, self._is_under_way), is_essential=True)
+            lambda captured: state.restore(captured, self._has_tensors), is_essential=True)
 
     # --- the leader ---
 
@@ -125,7 +127,7 @@ class TrainingState(Handover):
 
     def _position(self, is_late: bool = False) -> dict[str, Any]:
         return {**self._counters(), "epoch": self.epoch, "ranks": 0 if self._is_resized else self._ranks.size,
-                **self.registry.capture(is_late)}
+                "passes": self.passes, **self.registry.capture(is_late)}
 
     def _save_position(self, files: Storage, tokens: int) -> None:
         if self._late is None and files.is_due:
@@ -146,6 +148,7 @@ class TrainingState(Handover):
         try:
             self.steps, epoch = int(self._rest.get("steps", 0)), self._rest.get("epoch")
             self.epoch = None if epoch is None else int(epoch)
+            self.passes = float(self._rest.get("passes", 1.0))
             self.registry.restore(self._rest, self._is_under_way)
         except (KeyError, TypeError, ValueError, AttributeError) as error:
             raise Error(f"the training state from a peer or file does not fit this script ({error!r}): give all "
@@ -192,18 +195,21 @@ class TrainingState(Handover):
             optimizer.compare_copies(self._ranks)
         if self._is_under_way and self._own_steps in STRAY_CHECKS and self._strays.have_changed():
             self.registry.lost.append("a copy of the weights")
-            log.warning("a copy of the weights, such as a moving average, starts over from the initial weights in a "
-                        "learner that joined late or restarted: pass it as diloco.Learner(..., state={'ema': ema})")
         if self.schedule is not None:
             self.schedule.stepped(self.steps)
         if self._files is not None:
             self._save_position(self._files, info.tokens_all)
 
-    def follow(self, progress: float, step_tokens: float, info: Info) -> None:
+    def follow(self, progress: float, step_tokens: float, info: Info, epochs: Epochs | None) -> None:
         """Keep the schedule with the job's `progress`. `step_tokens` is the mean of this process's steps."""
         if self.schedule is not None and info.token_budget and step_tokens > 0:
             learners = info.sharing_learners
             self.schedule.follow(self._pace(progress, info.token_budget / (step_tokens * learners), learners))
+        if epochs is not None and epochs.length is not None:
+            self.passes = epochs.length.passes
+            if self.schedule is not None:
+                self.schedule.follow_epoch(epochs.lag, epochs.is_complete)
+                self.epoch = epochs.number + self.schedule.lag
 
     def _pace(self, progress: float, steps: float, learners: int) -> JobPace:
         return JobPace(progress, steps, learners == 1 and not self._is_resized, self.has_epochs)

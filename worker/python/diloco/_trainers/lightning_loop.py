@@ -15,7 +15,7 @@ from .._core.library import log
 from .._data import loaders
 from .._data.stream import Stream
 from .._libraries import lightning
-from .._state.pace import DRIFT_MAX, hold_at_end
+from .._state.pace import hold_at_end
 from .._state.schedule import WATCHED_STEPS
 from ..data import Sampler
 from ..learner import data_parallel_size
@@ -24,6 +24,7 @@ from .driver import Driver
 from .plan import Plan
 
 _LENGTHS = ("max_steps", "max_epochs", "estimated_stepping_batches")
+DRIFT_MAX = 0.02  # The share of the job by which a scheduler that has continued may be off.
 _CONFIRM = "Pass share_data=False to diloco.LightningCallback to confirm that"
 _NEVER = 1 << 62  # As a scheduler's frequency.
 

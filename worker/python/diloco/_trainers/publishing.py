@@ -8,7 +8,7 @@ import functools
 from collections.abc import Callable
 from typing import Any
 
-from .._core.library import log
+from .._core.library import announce
 
 
 def guard(trainer: Any, name: str, obstacle: Callable[..., str | None]) -> None:
@@ -20,7 +20,7 @@ def guard(trainer: Any, name: str, obstacle: Callable[..., str | None]) -> None:
         if (reason := obstacle(*arguments, **options)) is None:
             return method(*arguments, **options)
         if reason:
-            log.warning("trainer.%s is skipped in a learner that %s", name, reason)
+            announce("trainer.%s is skipped in a learner that %s", name, reason)
         return None
 
     setattr(trainer, name, guarded)

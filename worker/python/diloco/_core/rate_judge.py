@@ -1,0 +1,117 @@
+"""Judges whether a learner's learning rate follows the job, for every framework, and warns at most once.
+
+Only a decay can miss the budget. A warm-up that lasts longer, or comes again after a restart, does no harm."""
+from __future__ import annotations
+
+import enum
+import math
+from typing import Any
+
+from .epochs import Epochs
+from .library import announce, log
+
+FALLS_MIN = 6  # Steps in a row. A scheduler is known to count steps after fewer.
+SHIFT_MAX = 0.04  # The share of the job by which a loop's position may be off.
+JUMP, JUMP_MAX = 8, 0.05  # A jump is so many times the change before it, and harmless below this share of the peak.
+MISMATCH_MAX, DRIFT_MAX, DRIFT_STEPS_MIN = 1.25, 0.1, 20  # For a scheduler's length and position.
+LATE, FINAL_MAX = 0.95, 0.25  # At this progress, common schedules are below this share of their peak.
+LATE_DECAY_MIN = 0.4  # A schedule that has levelled off makes less of its decay in the second half.
+_FIX = "compute the rate from learner.progress"
+
+
+class Source(enum.IntEnum):
+    """What sets the rate in a step. Of several, the highest counts."""
+
+    LOOP = 0  # The script's own counters, which start over in each process.
+    STEPS = 1  # learner.steps or a scheduler, which survive a restart but count one learner's steps.
+    JOB = 2  # The job's progress, or a schedule that has no end to miss.
+
+
+class RateJudge:
+    """Only a learner's leading process has one."""
+
+    def __init__(self, is_restart: bool) -> None:
+        self._is_restart, self.has_warned = is_restart, False
+        self._rate: float | None = None
+        self._middle = self._fall = self._peak = 0.0
+        self._lowest, self._falls, self._epoch = math.inf, 0, -1
+        self._follows = self._has_judged_end = False  # `_follows`: the job has caused the latest change.
+
+    def step(self, rate: float, source: Source, progress: float, learners: int, epochs: Epochs | None) -> None:
+        """Call after each step, before `epochs` hears of it."""
+        is_new_epoch = epochs is not None and epochs.number != self._epoch
+        fall = 0.0 if self._rate is None else self._rate - rate
+        if self._falls >= FALLS_MIN and source is Source.LOOP and not self.has_warned and progress < 1:
+            if epochs is not None and epochs.length is not None:
+                self._judge_position(epochs, fall if is_new_epoch else None)
+            elif self._is_restart or learners > 1:
+                self._warn("the learning rate decays by the script's own loop counter, which counts one learner's "
+                           "steps and starts over after a restart: %s", _FIX)
+        if fall:
+            self._follows = source is Source.JOB or is_new_epoch
+        self._middle = rate if progress <= 0.5 or self._rate is None else self._middle
+        self._falls = self._falls + 1 if fall > 0 and source is Source.LOOP else 0
+        self._rate, self._fall, self._epoch = rate, fall, epochs.number if epochs else -1
+        self._lowest, self._peak = min(self._lowest, rate), max(self._peak, rate)
+        if progress >= LATE and not (self._follows or self._has_judged_end):
+            self._judge_end(rate)
+
+    def _judge_position(self, epochs: Epochs, jump: float | None) -> None:
+        """Compare `index / len(loader)` with the job. A rate that uses another length jumps with each epoch, and one
+        from a running counter never does."""
+        length, loop = epochs.length, epochs.loop
+        assert length is not None
+        is_current = length.is_read and not length.is_fixed
+        batches = length.reported(loop) if is_current else length.whole
+        is_off = abs((loop.drawn - 1 if loop else 0) / batches - epochs.position) > SHIFT_MAX * epochs.count
+        if jump is not None and abs(length.planned - length.whole) > 2 * JUMP:
+            is_off |= jump > JUMP_MAX * self._peak if abs(jump) > JUMP * self._fall else not is_current
+        if is_off:
+            self._warn("the learning rate decays by the script's count of batches, which is not the job's position in "
+                       "the epoch: %s", _FIX)
+
+    def _judge_end(self, rate: float) -> None:
+        self._has_judged_end, late_decay = True, self._middle - rate
+        if rate > FINAL_MAX * self._peak and late_decay >= max(LATE_DECAY_MIN * (self._peak - rate), self._peak / 100):
+            self._warn("the learning rate is still falling, at %.0f %% of its peak, as the budget ends: %s",
+                       100 * rate / self._peak, _FIX)
+        elif self._lowest < self._peak == rate:
+            announce(f"the learning rate is still at its peak as the budget ends. If it should decay, {_FIX}")
+
+    def resumed(self, now: float, before: float) -> None:
+        """Compare a rate that the script sets with the one of the learner whose state this one continues."""
+        if now > 2 * before > 0:
+            self._warn("the learning rate is %.3g, but the job had reached %.3g: in place of a loop counter, use "
+                       "learner.steps or learner.progress", now, before)
+
+    def scheduler(self, pace: Any, job: Any) -> None:
+        """Judge a scheduler that the job cannot move, by its Pace and the JobPace of _state/pace.py."""
+        if self.has_warned or pace.follows:
+            return
+        name = type(pace.scheduler).__name__
+        if pace.has_ended_epoch and not job.has_epochs:
+            due, last = job.progress * pace.length, round(pace.position / job.progress) + 2
+            is_disturbed = not job.is_steady or (self._is_restart and last * DRIFT_MAX < 1)  # An epoch began again.
+            if (abs(pace.position - due) > max(1.5, (MISMATCH_MAX - 1) * due) if pace.length
+                    else is_disturbed and pace.decays_within(last)):
+                self._warn("the learning rate scheduler %s counts this learner's epochs, so it will not end with the "
+                           "budget: loop with `for epoch in learner.epochs(n)`", name)
+        elif pace.job_steps and pace.length and not 1 / MISMATCH_MAX <= pace.job_steps / pace.length <= MISMATCH_MAX:
+            self._warn("%s lasts %d steps, but the job's budget lasts about %.0f: make them equal, or %s", name,
+                       pace.length, float(f"{pace.job_steps:.2g}"), _FIX)
+        elif pace.job_steps and not job.is_steady:
+            drift = abs(pace.position - pace.position_at(job.progress, pace.planned))
+            if drift > max(DRIFT_MAX * pace.planned, DRIFT_STEPS_MIN * pace.move) and pace.decays_within(pace.planned):
+                self._warn("%s counts this learner's steps, which have drifted from the job's tokens, so it will not "
+                           "end with the budget: %s", name, _FIX)
+
+    def hidden_schedule(self, learners: int) -> None:
+        """Judge a schedule in an Optax state, whose length is unknown."""
+        if learners > 1 or self._rate is None:
+            self._warn("the learning rate schedule counts this learner's steps, so the job cannot check that it ends "
+                       "with the budget: pass its length as schedule_steps=")
+
+    def _warn(self, text: str, *values: object) -> None:
+        if not self.has_warned:
+            self.has_warned = True
+            log.warning(text, *values)
