@@ -231,10 +231,11 @@ class Idiom(NamedTuple):
 
 PLAIN = {loop.__name__: Idiom(plain(loop), clean) for loop, clean in (
     (fractional_epoch, STEADY[:1]), (table_from_an_earlier_length, ()),
-    (length_from_the_dataset, ()), (global_counter, ()), (own_epoch_loop, ()), (warm_restarts, ()),
+    (global_counter, ()), (own_epoch_loop, ()), (warm_restarts, ()),
     (last_batch_ends_accumulation, DISTURBANCES),
     (function_that_asks_for_the_length, DISTURBANCES), (rate_from_progress, DISTURBANCES))}
 PLAIN["length_of_each_epoch"] = Idiom(plain(length_of_each_epoch), STEADY[:1], "array_by_batch_index")
+PLAIN["length_from_the_dataset"] = Idiom(plain(length_from_the_dataset), (), "array_by_batch_index")
 PLAIN["scheduler_and_mean_loss"] = Idiom(plain(scheduler_and_mean_loss), (), "ramp_beside_a_scheduler")
 
 

@@ -54,7 +54,7 @@ class RateJudge:
         self._rate, self._fall, self._epoch = rate, fall, epochs.number if epochs else -1
         self._lowest, self._peak = min(self._lowest, rate), max(self._peak, rate)
         if progress >= LATE and not (self._follows or self._has_judged_end):
-            self._judge_end(rate)
+            self._judge_end(rate, learners)
 
     def _judge_position(self, epochs: Epochs, jump: float | None) -> None:
         """Compare `index / len(loader)` with the job. A rate that uses another length jumps with each epoch, and one
@@ -70,12 +70,12 @@ class RateJudge:
             self._warn("the learning rate decays by the script's count of batches, which is not the job's position in "
                        "the epoch: %s", _FIX)
 
-    def _judge_end(self, rate: float) -> None:
+    def _judge_end(self, rate: float, learners: int) -> None:
         self._has_judged_end, late_decay = True, self._middle - rate
         if rate > FINAL_MAX * self._peak and late_decay >= max(LATE_DECAY_MIN * (self._peak - rate), self._peak / 100):
             self._warn("the learning rate is still falling, at %.0f %% of its peak, as the budget ends: %s",
                        100 * rate / self._peak, _FIX)
-        elif self._lowest < self._peak == rate:
+        elif learners > 1 and self._lowest < self._peak == rate:
             announce(f"the learning rate is still at its peak as the budget ends. If it should decay, {_FIX}")
 
     def resumed(self, now: float, before: float) -> None:

@@ -52,7 +52,7 @@ class Schedule:
         self._start: list[int] = []
         self._epoch: int | None = None
         self._at_epoch: list[int] = []  # The positions when that epoch began.
-        self._steps = self._job_start = self._job_steps = self.lag = 0
+        self._steps = self._job_start = self._job_steps = self.lag = self._moved_at = 0
         self._paces: list[Pace] = []
         self._plateau: tuple[Any, float] | None = None  # A ReduceLROnPlateau and its first rate.
         self.is_paced = False  # Whether a framework's callback moves the schedulers with the job.
@@ -93,7 +93,7 @@ class Schedule:
                 if lag > self.lag == 0:
                     pace.mark()
                 pace.move_to(pace.position + lag - self.lag)
-            self.lag = lag
+            self.lag, self._moved_at = lag, self._steps
         for pace in self._paces if is_loop_over else ():
             if pace.counts_epochs:
                 pace.mark()
@@ -147,7 +147,7 @@ class Schedule:
         if self._plateau is not None:
             scheduler, first = self._plateau
             audit.plateau(position_of(scheduler), scheduler.optimizer.param_groups[0]["lr"] / first)
-        if self.is_paced or self.lag and self._paces:
+        if self.is_paced or (self._paces and self._steps == self._moved_at + 1):
             return Source.JOB
         return max((pace.source for pace in self._paces), default=Source.LOOP)
 
