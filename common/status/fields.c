@@ -203,7 +203,7 @@ const struct dl_record_field dl_learner_record = DL_TABLE(
              "Versions that a learner is behind, in the fragment where this is most.")),
     DL_VALUE("heardSecondsAgo", heard_seconds_ago, SMALLEST),
     DL_VALUE("pushesMerged", pushes_merged, SUM),
-    DL_VALUE("pushesRefused", pushes_refused, SUM, SHARD_ONLY),
+    DL_VALUE("pushesRefused", pushes_refused, SUM),
     DL_GROUP("refused", DL_FIELDS(DL_VALUE("inARow", refused), DL_VALUE("as", refused_as)), SHARD_ONLY, OPTIONAL),
     DL_VALUE("agreement", agreement, SHARD_ONLY,
              LEARNER_METRIC("diloco_learner_agreement_ratio", "Mean cosine between its pushes and the others'.")),

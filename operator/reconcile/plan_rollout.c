@@ -25,7 +25,7 @@
 #include "operator/reconcile/plan_trial.h"
 
 #define WAVE_SHARE 4
-#define SLOW_NS INT64_C(1800000000000) /* A learner that runs for so long without a merge is reported. */
+#define SLOW_NS INT64_C(1800000000000) /* A learner that runs for so long without joining counts as stuck. */
 
 struct survey {
     struct {
@@ -129,8 +129,7 @@ static void judge_updated(struct op_planner *planner, const struct op_slot *slot
     } else if (is_unplaced(planner, slot)) {
         survey->pools[slot->life.pool].unplaced = slot;
     } else {
-        bool is_late = is_slow(planner, slot) || slot->join.absent_restarts > 0;
-        wait_for(planner, slot, is_late ? OP_ROLLOUT_NOT_TRAINING : OP_ROLLOUT_STARTING);
+        wait_for(planner, slot, slot->join.absent_restarts > 0 ? OP_ROLLOUT_NOT_TRAINING : OP_ROLLOUT_STARTING);
     }
 }
 

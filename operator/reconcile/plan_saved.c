@@ -29,9 +29,13 @@ static const struct dl_record_field trials_record = DL_TABLE(
     DL_VALUE("edit", edit), DL_VALUE("acceptance", acceptance, OPTIONAL), DL_VALUE("accepted", is_accepted, OPTIONAL),
     DL_VALUE("startsAll", starts_all, OPTIONAL), DL_VALUE("recalls", recalls, OPTIONAL), DL_VALUE("reservedUntil", reserved_until_ns, OPTIONAL),
     DL_TYPED("halt", halt.cause, ENUM, .names = halt_names, OPTIONAL), DL_VALUE("learner", halt.learner, OPTIONAL),
-    DL_VALUE("loss", halt.loss, OPTIONAL), DL_VALUE("othersLoss", halt.others_loss, OPTIONAL),
-    DL_VALUE("hasEarlier", earlier.is_known, OPTIONAL), DL_VALUE("earlierLoss", earlier.typical, OPTIONAL),
-    DL_VALUE("earlierLimit", earlier.limit, OPTIONAL));
+    DL_VALUE("loss", halt.loss, OPTIONAL), DL_VALUE("othersLoss", halt.others_loss, OPTIONAL));
+#undef DL_RECORD
+
+#define DL_RECORD struct op_baseline
+static const struct dl_record_field baseline_record = DL_TABLE(
+    DL_VALUE("hasEarlier", has_loss, OPTIONAL), DL_VALUE("earlierLoss", loss, OPTIONAL),
+    DL_VALUE("earlierLimit", loss_limit, OPTIONAL), DL_VALUE("refusedShare", refused_share, OPTIONAL));
 #undef DL_RECORD
 
 #define DL_RECORD struct op_scavenging
@@ -76,12 +80,14 @@ void op_planner_follow_pools(struct op_planner *planner, const struct op_wanted 
     memset(planner->size_records, 0, sizeof planner->size_records);
     memset(planner->rollout.goals, 0, sizeof planner->rollout.goals);
     planner->rollout.leaver = (struct op_leaver){0};
+    memset(planner->baselines, 0, DL_SPEC_POOLS_MAX * sizeof *planner->baselines);
     memset(planner->trials.stages, 0, sizeof planner->trials.stages);
     memset(planner->trials.has_passed, 0, sizeof planner->trials.has_passed);
     for (uint32_t from = 0; from < DL_SPEC_POOLS_MAX; from++) {
         uint32_t to = op_wanted_pool_index(wanted, before.pool_names[from]);
         if (to != OP_POOL_NONE) {
             planner->scavenging[to] = before.scavenging[from];
+            planner->baselines[to] = before.baselines[from];
             planner->fallbacks[to] = before.fallbacks[from];
             planner->size_records[to] = before.size_records[from];
             planner->rollout.goals[to] = before.rollout.goals[from];
@@ -170,7 +176,15 @@ static void save_rollout(const struct op_planner *planner, const struct op_wante
     }
     dl_json_object_end(out);
     dl_json_put_u64(out, "rolloutGoal", planner->rollout.job_goal);
-    dl_record_put_object(&trials_record, "trials", &planner->trials, DL_FORM_JOB, out);
+    dl_json_object_begin(out, "trials");
+    dl_record_put(&trials_record, &planner->trials, DL_FORM_JOB, out);
+    dl_record_put(&baseline_record, &planner->baselines[OP_POOL_NONE], DL_FORM_JOB, out);
+    dl_json_object_end(out);
+    dl_json_object_begin(out, "baselines");
+    for (uint32_t i = 0; i < wanted->pool_count; i++) {
+        dl_record_put_object(&baseline_record, wanted->pools[i].name, &planner->baselines[i], DL_FORM_JOB, out);
+    }
+    dl_json_object_end(out);
     dl_json_object_begin(out, "passed");
     for (uint32_t i = 0; i < wanted->pool_count; i++) {
         if (planner->trials.has_passed[i]) {
@@ -278,6 +292,7 @@ void op_planner_restore(struct op_planner *planner, const struct op_wanted *want
     planner->upload.is_missed = dl_json_bool(saved, "uploadMissed", false);
     planner->rollout.job_goal = dl_json_u32(saved, "rolloutGoal", 0);
     dl_record_parse(&trials_record, dl_json_member(saved, "trials"), &planner->trials);
+    dl_record_parse(&baseline_record, dl_json_member(saved, "trials"), &planner->baselines[OP_POOL_NONE]);
     for (uint32_t i = 0; i < wanted->pool_count; i++) {
         planner->trials.has_passed[i] = dl_json_bool(dl_json_member(saved, "passed"), wanted->pools[i].name, false);
         dl_record_parse(&scavenging_record, dl_json_member(pools, wanted->pools[i].name), &planner->scavenging[i]);
@@ -286,6 +301,8 @@ void op_planner_restore(struct op_planner *planner, const struct op_wanted *want
         uint32_t lent = dl_json_u32(dl_json_member(saved, "lent"), wanted->pools[i].name, 0);
         planner->fallbacks[i].lent = DL_MIN(lent, wanted->pools[i].fallback_max);
         planner->rollout.goals[i] = dl_json_u32(dl_json_member(saved, "rollout"), wanted->pools[i].name, 0);
+        dl_record_parse(&baseline_record, dl_json_member(dl_json_member(saved, "baselines"), wanted->pools[i].name),
+                        &planner->baselines[i]);
         dl_record_parse(&size_record, dl_json_member(sizes, wanted->pools[i].name), &planner->size_records[i]);
     }
     op_planner_make_slots(planner, wanted, NULL, 0);

@@ -152,15 +152,14 @@ enum op_pool_stage {
 };
 
 struct op_trials {
-    uint64_t edit, acceptance; /* As in op_wanted, at the last plan. The next edit resets all but `earlier`. */
+    uint64_t edit, acceptance; /* As in op_wanted, at the last plan. The next edit resets all of this. */
     struct op_halt halt;
     enum op_pool_stage stages[OP_POOL_NONE + 1]; /* A new planner reaches them again from `halt` and `has_passed`. */
     bool has_passed[DL_SPEC_POOLS_MAX];          /* A learner with the pool's current template has passed. */
     bool is_accepted;                            /* The owner has waived the evidence. */
-    bool starts_all;              /* The edit came while the job was suspended, so every start is a trial. */
-    bool recalls;                 /* None of those got anywhere, so all but one per pool are being withdrawn. */
-    int64_t reserved_until_ns;    /* Until then at most, a node is being freed for a trial. */
-    struct op_loss_range earlier; /* The last known losses of learners with proven templates. */
+    bool starts_all;           /* The edit came while the job was suspended, so every start is a trial. */
+    bool recalls;              /* None of those got anywhere, so all but one per pool are being withdrawn. */
+    int64_t reserved_until_ns; /* Until then at most, a node is being freed for a trial. */
 };
 
 struct op_quota {
@@ -224,6 +223,8 @@ struct op_planner {
     struct op_size_record size_records[DL_SPEC_POOLS_MAX]; /* plan_size */
     struct op_rollout rollout;                             /* plan_rollout */
     struct op_trials trials;                               /* plan_trial */
+    /* What each pool's learners showed before a trial. The last is the whole job's, for a pool that had none. */
+    struct op_baseline baselines[OP_POOL_NONE + 1]; /* plan_trial */
     /* The pools that all indexes here refer to. */
     char pool_names[DL_SPEC_POOLS_MAX][DL_SPEC_NAME_MAX]; /* plan_saved */
     struct op_quota quota;                                /* plan_quota */

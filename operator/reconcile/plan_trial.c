@@ -91,8 +91,7 @@ bool op_trial_follow_spec(struct op_planner *planner)
     if (trials->edit != wanted->edit) {
         *trials = (struct op_trials){.edit = wanted->edit,
                                      .acceptance = is_first ? wanted->acceptance : trials->acceptance,
-                                     .starts_all = !is_first && (planner->is_suspended || wanted->suspend),
-                                     .earlier = trials->earlier};
+                                     .starts_all = !is_first && (planner->is_suspended || wanted->suspend)};
         for (uint32_t i = 0; i < planner->learner_count; i++) {
             struct op_slot *slot = &planner->learners[i];
             slot->trial = (struct op_slot_trial){
@@ -228,7 +227,7 @@ static void observe(struct op_planner *planner, struct op_slot *slot)
         own->verdict = OP_VERDICT_OPEN;
     }
     if (op_slot_is_connected(slot)) {
-        op_evidence_observe(&own->evidence, current->step, &current->delivery, planner->now_ns);
+        op_evidence_observe(&own->evidence, current->step, &current->delivery);
         own->is_banned = own->is_rejected = false;
         own->start_errors = 0;
         trials->starts_all = trials->starts_all && (own->is_updated || planner->wanted->suspend);
@@ -247,26 +246,27 @@ static bool is_established(const struct op_planner *planner, const struct op_slo
            (current->has_proven_template || (!current->is_edited && !op_pool_awaits_trial(planner, current->pool)));
 }
 
-static struct op_loss_range established_losses(const struct op_planner *planner, int64_t since_ns)
+/* During a rollout a baseline only widens, so that it still covers the learners that were replaced. */
+static void update_baselines(struct op_planner *planner)
 {
-    struct op_loss_range range = {0};
+    struct op_baseline fresh[OP_POOL_NONE + 1] = {0};
     for (uint32_t i = 0; i < planner->learner_count; i++) {
-        if (is_established(planner, &planner->learners[i])) {
-            op_loss_range_add(&range, &planner->learners[i].trial.evidence, since_ns);
+        const struct op_slot *slot = &planner->learners[i];
+        if (is_established(planner, slot)) {
+            op_baseline_add(&planner->baselines[slot->seen.current->pool], &slot->trial.evidence);
+            op_baseline_add(&fresh[slot->seen.current->pool], &slot->trial.evidence);
+            op_baseline_add(&fresh[OP_POOL_NONE], &slot->trial.evidence);
         }
     }
-    return range;
-}
-
-static double established_refusals(const struct op_planner *planner)
-{
-    double share = 0;
-    for (uint32_t i = 0; i < planner->learner_count; i++) {
-        if (is_established(planner, &planner->learners[i])) {
-            share = DL_MAX(share, op_evidence_refused_share(&planner->learners[i].trial.evidence));
+    bool is_stable = true;
+    for (uint32_t pool = 0; pool < DL_SPEC_POOLS_MAX; pool++) {
+        is_stable = is_stable && planner->trials.stages[pool] == OP_POOL_STABLE;
+    }
+    for (uint32_t pool = 0; pool <= OP_POOL_NONE && is_stable; pool++) {
+        if (fresh[pool].has_loss || !planner->baselines[pool].has_loss) {
+            planner->baselines[pool] = fresh[pool];
         }
     }
-    return share;
 }
 
 static void halt(struct op_planner *planner, struct op_halt why)
@@ -286,25 +286,22 @@ static void judge_training(struct op_planner *planner, struct op_slot *slot)
 {
     struct op_slot_trial *own = &slot->trial;
     bool has_data_changed = slot->life.pool != OP_POOL_NONE && planner->wanted->pools[slot->life.pool].has_new_data;
-    struct op_standard standard = {.fragments = planner->progress->fragments, .is_waived = planner->trials.is_accepted};
     if (own->verdict == OP_VERDICT_GOOD || !op_slot_is_connected(slot)) {
         return;
     }
-    standard.refused_share = own->evidence.delivery.refused > 0 ? established_refusals(planner) : 0;
-    if (!is_established(planner, slot) && !has_data_changed) {
-        standard.others = established_losses(planner, own->evidence.since_ns);
-        standard.earlier = planner->trials.earlier;
-    }
-    own->verdict = op_evidence_judge(&own->evidence, &standard);
+    struct op_baseline baseline =
+        planner->baselines[planner->baselines[slot->life.pool].has_loss ? slot->life.pool : OP_POOL_NONE];
+    baseline.has_loss = baseline.has_loss && !is_established(planner, slot) && !has_data_changed;
+    own->verdict =
+        op_evidence_judge(&own->evidence, planner->trials.is_accepted ? NULL : &baseline, planner->progress->fragments);
     if (!op_slot_is_trial(planner, slot) || stage_of(planner, slot) != OP_POOL_TRIAL) {
         return;
     }
     if (own->verdict > OP_VERDICT_GOOD) {
-        halt(planner,
-             (struct op_halt){.cause = own->verdict == OP_VERDICT_REFUSED ? OP_HALT_REFUSED : OP_HALT_LOSS,
-                              .learner = slot->id,
-                              .loss = own->evidence.median,
-                              .others_loss = (standard.others.is_known ? standard.others : standard.earlier).typical});
+        halt(planner, (struct op_halt){.cause = own->verdict == OP_VERDICT_REFUSED ? OP_HALT_REFUSED : OP_HALT_LOSS,
+                                       .learner = slot->id,
+                                       .loss = op_evidence_mean_loss(&own->evidence),
+                                       .others_loss = baseline.loss});
     } else if (own->verdict == OP_VERDICT_GOOD && slot->backoff.crashes == 0) {
         planner->trials.has_passed[slot->life.pool] = true;
         move_pools(planner);
@@ -343,8 +340,7 @@ void op_planner_judge_trials(struct op_planner *planner)
     for (uint32_t i = 0; i < planner->learner_count; i++) {
         observe(planner, &planner->learners[i]);
     }
-    struct op_loss_range losses = established_losses(planner, 0);
-    planner->trials.earlier = losses.is_known ? losses : planner->trials.earlier;
+    update_baselines(planner);
     for (uint32_t i = 0; i < planner->learner_count && !planner->ending.is_ending; i++) {
         judge_training(planner, &planner->learners[i]);
         judge_failures(planner, &planner->learners[i]);

@@ -61,7 +61,7 @@ void op_problem_of_halt(const struct op_halt *halt, const char *job, const char 
         break;
     case OP_HALT_LOSS:
         snprintf(why, sizeof why,
-                 "learner %u had a loss of %.3g, and the others %.3g. If that is intended: " ACCEPT_COMMAND,
+                 "learner %u had a loss of %.3g, against %.3g before. If that is intended: " ACCEPT_COMMAND,
                  halt->learner, halt->loss, halt->others_loss, job);
         break;
     }
@@ -81,17 +81,18 @@ void op_problem_of_rollout(const struct op_plan *plan, const struct op_problem *
                        DL_NO_ROOM_FOR_STATE);
         return;
     }
+    if (rollout->wait == OP_ROLLOUT_STARTING && (cause->reason[0] == 0 || strcmp(cause->reason, "StartSlow") == 0)) {
+        return; /* An image or a model may take any time to load. */
+    }
     if (rollout->wait == OP_ROLLOUT_FAILING && last_failure[0] != 0) {
         why = last_failure;
     } else if (cause->reason[0] != 0) {
         why = cause->message;
     } else if (rollout->wait == OP_ROLLOUT_NO_ROOM) {
         why = "there is no room for a new learner";
-    } else if (is_absent || rollout->wait > OP_ROLLOUT_NO_ROOM) {
+    } else {
         snprintf(text, sizeof text, "learner %u %s (see diloco logs)", rollout->awaited_id,
                  is_absent ? "does not join the job" : "has none of its work merged, or too little");
-    } else {
-        return;
     }
     op_problem_set(out, "RolloutHalted", "%u outdated and left running; fix or revert the edit: %s", rollout->outdated,
                    why);

@@ -176,7 +176,7 @@ static void test_a_template_that_cannot_train_costs_one_learner_at_most(void)
         {"missing", "ImagePullBackOff", false}, {"hangs", "does not join", true},
         {"exits", "does not join", false},      {"diverges", "rejected the outer gradients of learner", false},
         {"other-model", "exit code 3", false},  {"invalid", "Pod demo-learner-", false},
-        {"worse", "had a loss of 4.", false},   {"leaks", "had a loss of 0.", false}};
+        {"high-loss", "had a loss of", false}};
     for (size_t i = 0; i < DL_COUNT_OF(rows); i++) {
         check_halt(&rows[i], 4, i % 2 == 0);
         check_halt(&rows[i], 1, i % 2 == 1);
@@ -205,8 +205,27 @@ static void test_a_slow_start_is_waited_for(void)
     begin(2, 2, POOL("p", 0, "old"));
     edit(POOL("p", 0, "slow"));
     WITHIN(3300, count_with("slow") == 2 && learners_status("outdated") == 0);
-    CU_ASSERT_EQUAL(learners_status("restarts"), 0);
+    CU_ASSERT(learners_status("restarts") == 0 && *recorded("RolloutHalted") == 0);
     end_world();
+}
+
+static void test_each_pool_is_compared_with_itself(void)
+{
+    for (int restarts = 0; restarts < 2; restarts++) {
+        begin(2, 2, POOL("p", 1, "old") "," POOL("q", 1, "old"));
+        edit(POOL("p", 1, "old") "," POOL("q", 1, "easy-data"));
+        pass(300);
+        edit(POOL("p", 1, "new") "," POOL("q", 1, "easy-data:2"));
+        WITHIN(100, count_with("old") == 0);
+        if (restarts > 0) {
+            restart_operator();
+        }
+        pass(400);
+        CU_ASSERT(count_with("new") == 1 && count_with("easy-data:2") == 1 && *recorded("RolloutHalted") == 0);
+        edit(POOL("p", 1, "new") "," POOL("q", 1, "new"));
+        WITHIN(300, has_condition("Degraded", "RolloutHalted", "had a loss of"));
+        end_world();
+    }
 }
 
 static void test_the_owner_accepts_another_loss(void)
@@ -229,7 +248,7 @@ static void test_the_owner_accepts_another_loss(void)
         restart_operator();
         WITHIN(600, count_with("high-loss") == 3 && has_condition("Degraded", "AsWanted", ""));
         pass(60);
-        edit(POOL("p", 0, "leaks")); /* The acceptance was for one edit. */
+        edit(POOL("p", 0, "higher-loss")); /* The acceptance was for one edit. */
         WITHIN(600, has_condition("Degraded", "RolloutHalted", "had a loss of"));
         WITHIN(300, count_with("high-loss") == 3);
         end_world();
@@ -406,6 +425,7 @@ UNIT_MAIN("controller_rollout", {"learners are replaced a few at a time", test_l
           {"a template that cannot train costs one learner at most",
            test_a_template_that_cannot_train_costs_one_learner_at_most},
           {"an only learner returns to its proven template", test_an_only_learner_returns_to_its_proven_template},
+          {"each pool is compared with itself", test_each_pool_is_compared_with_itself},
           {"a slow start is waited for", test_a_slow_start_is_waited_for},
           {"the owner accepts another loss", test_the_owner_accepts_another_loss},
           {"every other start has the proven template", test_every_other_start_has_the_proven_template},

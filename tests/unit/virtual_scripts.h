@@ -184,6 +184,8 @@ static void run_script(struct process *it)
         return;
     } else if (runs(it, "crashes") || (runs(it, "crashes-later") && it->age > 15)) {
         end_process(it, "ImportError");
+    } else if (runs(it, "typo")) {
+        exit_with(it, 2);
     } else if (runs(it, "exits")) {
         exit_with(it, 0);
     } else if (runs(it, "other-model") || it->learner == scripts.banned) {
@@ -215,8 +217,8 @@ static void describe_learner(const struct process *process, cJSON *row)
 {
     const struct script *script = script_of(process);
     double loss = runs(process, "diverges") || runs(process, "high-loss") ? 3 * GOOD_LOSS
-                  : runs(process, "worse")                                ? 1.4 * GOOD_LOSS
-                  : runs(process, "leaks")                                ? 0.1 * GOOD_LOSS
+                  : runs(process, "higher-loss")                          ? 9 * GOOD_LOSS
+                  : runs(process, "easy-data")                            ? 0.1 * GOOD_LOSS
                                                                           : GOOD_LOSS;
     op_tree_number(row, "step", script->steps);
     op_tree_number(row, "pushesMerged", script->merged);
