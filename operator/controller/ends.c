@@ -8,6 +8,8 @@
 #include "common/exit_codes.h"
 #include "common/mem.h"
 #include "common/text/time_text.h"
+#include "operator/controller/proven.h"
+#include "operator/controller/workers.h"
 #include "operator/reconcile/end_reasons.h"
 #include "operator/reconcile/storage_problem.h"
 
@@ -80,16 +82,23 @@ static void note_end(const struct turn *t, const struct op_held_pod *held, const
                         (uint64_t)(t->wall_ns / OP_SECOND));
 }
 
+/* The error of a template that is no longer started cannot explain what the job does next. */
+static bool is_superseded(const struct op_job *job, const struct op_pod *pod)
+{
+    return op_workers_is_edited(job, pod) && !op_proven_matches(job, pod);
+}
+
 void op_ends_observe(const struct turn *t, const struct op_held_pod *held, const struct op_instance *instance)
 {
     const struct op_pod *pod = &held->pod;
     bool is_fault =
         instance->is_rejected || instance->end == OP_END_STUCK || op_end_is_crash(instance->end, instance->code);
     bool is_failure = (instance->state == OP_ENDED && is_fault) || pod->restarts > held->restarts_told;
+    is_failure = is_failure && !is_superseded(t->job, pod);
     if (pod->kind == OP_LEARNER && is_failure && held->deleted_ns == 0 && !is_echo(t, pod)) {
-        explain(t, held, t->job->record.attempt.failure);
+        explain(t, held, t->job->record.edit.last.failure);
     } else if (pod->kind == OP_EVALUATOR && is_failure && held->deleted_ns == 0) {
-        explain(t, held, t->job->record.attempt.evaluator_failure);
+        explain(t, held, t->job->record.edit.last.evaluator_failure);
     }
 }
 
@@ -177,7 +186,7 @@ void op_ends_tell(const struct turn *t)
 
 static void keep_last_words(struct op_job *job, const struct op_held_pod *held)
 {
-    op_cache_write_end(held, job->record.attempt.error, sizeof job->record.attempt.error);
+    op_cache_write_end(held, job->record.edit.last.error, sizeof job->record.edit.last.error);
     free(job->ends->last_output);
     job->ends->last_output = held->output != NULL ? strdup(held->output) : NULL;
 }
@@ -195,10 +204,10 @@ void op_ends_note_last_words(const struct turn *t)
             keep_last_words(job, t->bucket->pods[i]);
             return;
         }
-        if (is_failure && !pod->is_evaluator_script && (is_final || !job->record.attempt.is_error_final) &&
-            !is_echo(t, pod)) {
+        if (is_failure && !is_superseded(job, pod) && !pod->is_evaluator_script &&
+            (is_final || !job->record.edit.last.is_error_final) && !is_echo(t, pod)) {
             keep_last_words(job, t->bucket->pods[i]);
-            job->record.attempt.is_error_final = is_final;
+            job->record.edit.last.is_error_final = is_final;
         }
     }
 }
@@ -227,6 +236,11 @@ void op_ends_update_outcome(const struct turn *t, const struct op_facts *facts, 
     op_facts_update_outcome(facts, conditions, &ends->outcome);
     if (was_at_rest && !ends->outcome.is_at_rest) { /* New learners repeat the warnings that still hold. */
         op_outcome_forget_warnings(&ends->outcome);
+    }
+    const char *provenance = op_job_record_provenance(&t->job->record);
+    if (provenance != NULL && op_job_is_over(t->plan.phase)) { /* The message may have no room for it. */
+        const struct dl_warning warning = dl_warning_of("", provenance, (uint64_t)(t->wall_ns / OP_SECOND), false);
+        op_outcome_add_warning(&ends->outcome, &warning);
     }
     for (const struct dl_warning *warning; (warning = op_outcome_next_warning(&ends->outcome, &ends->told)) != NULL;) {
         char action[32], line[DL_WARNING_LINE_MAX];

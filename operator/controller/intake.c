@@ -141,6 +141,7 @@ static void take_spec(const struct op_controller *c, struct op_job *job, const s
         job->gangs[i].scheduler = spec->learners.pools[i].gang.scheduler;
     }
     op_proven_on_spec(c, job, spec);
+    op_job_record_on_edit(&job->record, job->wanted.edit, job->progress->has_trained);
     if (c->options.limits.expect_ns != 0) {
         job->wanted.limits = c->options.limits;
     }

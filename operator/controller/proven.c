@@ -154,7 +154,6 @@ void op_proven_on_spec(const struct op_controller *c, struct op_job *job, const 
     for (uint32_t i = 0; i < spec->learners.pool_count; i++) {
         describe_pool(c, job, spec, i);
     }
-    op_job_record_on_edit(&job->record, job->wanted.edit);
 }
 
 void op_proven_release(struct op_job *job)
@@ -222,7 +221,7 @@ void op_proven_follow(struct turn *t)
         struct op_problem halt = {.message = ""};
         op_problem_of_halt(&t->plan.rollout.halt, job->name,
                            t->plan.rollout.halt.cause == OP_HALT_INVALID ? job->pod_problem.message
-                                                                         : job->record.attempt.failure,
+                                                                         : job->record.edit.last.failure,
                            &halt);
         memcpy(job->record.edit.halt, halt.message, sizeof halt.message);
         op_controller_wake(t->c, job->key, 0);

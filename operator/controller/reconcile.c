@@ -238,6 +238,7 @@ static bool plan(struct turn *t)
     op_setup_report(t);
     if (!progress.finishing && t->plan.phase != OP_JOB_FINISHING && !op_job_is_over(t->plan.phase)) {
         job->record.job.trained_budget = job->budget;
+        op_job_record_on_plan(&job->record, &t->wanted, &t->plan);
     }
     return true;
 }

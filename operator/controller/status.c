@@ -134,13 +134,13 @@ static void find_problem(struct turn *t)
         op_guest_problem(job->guest, &t->problem);
     }
     find_syncer_problem(t);
-    if (t->problem.reason[0] == 0 && t->plan.crash_looping > 0 && job->record.attempt.error[0] != 0) {
+    if (t->problem.reason[0] == 0 && t->plan.crash_looping > 0 && job->record.edit.last.error[0] != 0) {
         op_problem_set(&t->problem, "CrashLoop", "%s",
-                       job->record.attempt.error); /* The pod that showed it may be gone. */
+                       job->record.edit.last.error); /* The pod that showed it may be gone. */
     }
     if (t->problem.reason[0] == 0 && t->plan.phase == OP_JOB_RUNNING && job->planner != NULL &&
         op_planner_has_failing_starts(job->planner)) {
-        op_problem_set(&t->problem, "StartFailed", "%s", job->record.attempt.failure);
+        op_problem_set(&t->problem, "StartFailed", "%s", job->record.edit.last.failure);
     }
     if (lacks_syncers && t->problem.reason[0] == 0 && job->owned->done[OP_OWNED_SET] != 0) {
         op_problem_set(&t->problem, "SyncersMissing",
@@ -192,7 +192,7 @@ static void find_rollout_problem(struct turn *t)
                               t->wall_ns, &cause);
         }
     }
-    op_problem_of_rollout(&t->plan, has_pod ? &cause : &t->job->pod_problem, t->job->record.attempt.failure,
+    op_problem_of_rollout(&t->plan, has_pod ? &cause : &t->job->pod_problem, t->job->record.edit.last.failure,
                           &t->problem);
 }
 
@@ -308,13 +308,25 @@ static void write_status(struct turn *t, const struct op_facts *facts)
     op_request(t->c, job, OP_PATCH_STATUS, &op_res_jobs, job->name, text, notes);
 }
 
+static void append(struct op_plan *plan, const char *separator, const char *text)
+{
+    size_t used = strlen(plan->message);
+    if (text != NULL && text[0] != 0) {
+        snprintf(plan->message + used, sizeof plan->message - used, "%s%.*s", separator,
+                 (int)(sizeof plan->message - used), text);
+    }
+}
+
 /* Describes how the job ended. For a failure it quotes the pod that caused it, since its log is gone by then. */
 static void describe_end(struct turn *t)
 {
     const struct dl_job_status *view = &t->job->progress->view;
     char *text = t->plan.message;
     size_t size = sizeof t->plan.message;
-    if (op_job_is_over(t->plan.phase) && view->shards_heard > 0) {
+    if (!op_job_is_over(t->plan.phase)) {
+        return;
+    }
+    if (view->shards_heard > 0) {
         snprintf(text, size, "%s after %" PRIu64 " tokens, %" PRIu64 " rounds, step %" PRIu64,
                  op_reason_name(t->plan.reason), view->tokens, view->round, view->step);
     }
@@ -323,19 +335,13 @@ static void describe_end(struct turn *t)
         is_missed = is_missed || t->job->progress->shards[i].upload == DL_FINAL_UPLOAD_FAILED;
     }
     const char *note = t->job->export->note[0] != 0 ? t->job->export->note : is_missed ? DL_UPLOAD_MISSED : NULL;
-    if (note != NULL && op_job_is_over(t->plan.phase) && t->plan.phase != OP_JOB_FAILED) {
-        size_t used = strlen(text);
-        snprintf(text + used, size - used, "; %s", note);
+    if (t->plan.phase != OP_JOB_FAILED) {
+        append(&t->plan, "; ", note);
+        append(&t->plan, "; ", t->plan.phase == OP_JOB_SUCCEEDED ? t->plan.unfinished : NULL);
+    } else if (t->plan.reason != OP_REASON_DEADLINE_EXCEEDED && t->plan.reason != OP_REASON_TIMED_OUT) {
+        append(&t->plan, ": ", t->job->record.edit.last.error);
     }
-    if (t->plan.phase == OP_JOB_SUCCEEDED && t->plan.unfinished[0] != 0) {
-        size_t used = strlen(text);
-        snprintf(text + used, size - used, "; %s", t->plan.unfinished);
-    }
-    if (t->plan.phase == OP_JOB_FAILED && t->plan.reason != OP_REASON_DEADLINE_EXCEEDED &&
-        t->plan.reason != OP_REASON_TIMED_OUT && t->job->record.attempt.error[0] != 0) {
-        size_t used = strlen(text);
-        snprintf(text + used, size - used, ": %s", t->job->record.attempt.error);
-    }
+    append(&t->plan, "; ", op_job_record_provenance(&t->job->record));
 }
 
 /* An autoscaler's reason says more than the scheduler's. It stands while the autoscaler tries again. */
@@ -380,11 +386,11 @@ void op_status_say(struct turn *t)
         .lost_tokens = job->record.job.outage.lost_tokens,
         .restarts = job->ends->restarts,
         .last_end = job->ends->last_end,
-        .last_failure = job->record.attempt.failure,
+        .last_failure = job->record.edit.last.failure,
         .evaluator_failure =
-            job->record.attempt.evaluator_failure[0] != 0 ? job->record.attempt.evaluator_failure : NULL,
-        .crash = job->record.attempt.error,
-        .crash_output = job->record.attempt.error[0] != 0 ? job->ends->last_output : NULL,
+            job->record.edit.last.evaluator_failure[0] != 0 ? job->record.edit.last.evaluator_failure : NULL,
+        .crash = job->record.edit.last.error,
+        .crash_output = job->record.edit.last.error[0] != 0 ? job->ends->last_output : NULL,
         .syncer_error = job->record.attempt.syncer_error,
         .outcome = &job->ends->outcome,
         .learners_min = job->learners_min,

@@ -47,6 +47,9 @@ void op_local_outcome_on_loss(struct op_supervisor *s, uint32_t learner, const c
 void op_local_outcome_on_plan(struct op_supervisor *s)
 {
     s->outcome->restarts += s->plan.restarts;
+    if (s->plan.phase == OP_JOB_RUNNING && s->plan.connected > 0) { /* The run has survived that error. */
+        s->outcome->is_crash_final = false;
+    }
 }
 
 void op_local_outcome_update(struct op_supervisor *s, const struct dl_job_status *status)

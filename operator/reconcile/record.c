@@ -22,9 +22,9 @@ const struct dl_record_field op_job_record_table = DL_TABLE(
         DL_VALUE("lostTokens", job.outage.lost_tokens))),
     DL_VALUE("triedEdit", attempt.tried_edit), DL_VALUE("endedSpec", attempt.ended_digest, OPTIONAL),
     DL_VALUE("syncerError", attempt.syncer_error, OPTIONAL),
-    DL_VALUE("evaluatorFailure", attempt.evaluator_failure, OPTIONAL),
-    DL_VALUE("lastError", attempt.error, OPTIONAL), DL_VALUE("lastErrorIsFinal", attempt.is_error_final, OPTIONAL),
-    DL_VALUE("lastFailure", attempt.failure, OPTIONAL));
+    DL_VALUE("evaluatorFailure", edit.last.evaluator_failure, OPTIONAL),
+    DL_VALUE("lastError", edit.last.error, OPTIONAL), DL_VALUE("lastErrorIsFinal", edit.last.is_error_final, OPTIONAL),
+    DL_VALUE("lastFailure", edit.last.failure, OPTIONAL), DL_VALUE("editPending", edit.is_pending, OPTIONAL));
 
 const struct dl_record_field op_job_record_proven_table = DL_TABLE(
     DL_VALUE("rollback", job.rollback), DL_VALUE("rolledBack", job.is_rolled_back, OPTIONAL),
@@ -32,18 +32,44 @@ const struct dl_record_field op_job_record_proven_table = DL_TABLE(
 #undef DL_RECORD
 /* clang-format on */
 
-void op_job_record_on_edit(struct op_job_record *record, uint64_t digest)
+void op_job_record_on_edit(struct op_job_record *record, uint64_t digest, bool has_trained)
 {
     if (record->edit.digest != 0 && record->edit.digest != digest) {
-        record->edit = (struct op_for_edit){0};
+        record->edit = (struct op_for_edit){.is_pending = has_trained};
     }
     record->edit.digest = digest;
+}
+
+void op_job_record_on_plan(struct op_job_record *record, const struct op_wanted *wanted, const struct op_plan *plan)
+{
+    struct op_for_edit *edit = &record->edit;
+    bool trains = plan->phase == OP_JOB_RUNNING && plan->connected > 0, is_proven = true, has_proven = false;
+    for (uint32_t i = 0; i < wanted->pool_count; i++) {
+        is_proven = is_proven && wanted->pools[i].is_proven;
+        has_proven = has_proven || (wanted->pools[i].has_proven && plan->pools[i].desired > 0);
+    }
+    bool is_complete = is_proven || (trains && (!has_proven || plan->connected >= plan->desired));
+    if (plan->phase < OP_JOB_FINISHING) {
+        edit->is_pending = plan->rollout.outdated > 0 ? edit->is_pending || trains : edit->is_pending && !is_complete;
+    }
+    edit->last.is_error_final = edit->last.is_error_final && !trains; /* The job has survived that error. */
+}
+
+const char *op_job_record_provenance(const struct op_job_record *record)
+{
+    if (record->edit.halt[0] != 0) {
+        return "the last edit's rollout halted, so the previous template trained the model";
+    }
+    return record->edit.is_pending
+               ? "the last edit's rollout did not finish, so the previous template trained all or part of the model"
+               : NULL;
 }
 
 void op_job_record_reopen(struct op_job_record *record, struct op_budget budget)
 {
     record->job.trained_budget = budget;
     record->attempt = (struct op_for_attempt){0};
+    record->edit.last = (struct op_errors){0};
 }
 
 static bool is_raised(uint64_t before, uint64_t now)

@@ -44,6 +44,9 @@ struct op_for_attempt {                  /* Reset when a job that is over goes o
     uint64_t tried_edit;                 /* The last edit before it began to end; 0: unknown. */
     uint64_t ended_digest;               /* Identifies the spec with which it ended. */
     char syncer_error[DL_WIRE_TEXT_MAX]; /* Why the syncers have ended the job. */
+};
+
+struct op_errors {
     char evaluator_failure[OP_CONDITION_MESSAGE_MAX];
     char error[OP_CONDITION_MESSAGE_MAX]; /* The end of a pod that would explain a failure of the job. */
     bool is_error_final;                  /* No restart can help that pod, so later crashes do not replace its error. */
@@ -53,6 +56,8 @@ struct op_for_attempt {                  /* Reset when a job that is over goes o
 struct op_for_edit {                     /* Reset when a pool's template changes. */
     uint64_t digest;                     /* As op_wanted.edit; 0: unknown. */
     char halt[OP_CONDITION_MESSAGE_MAX]; /* Why its trial has failed; empty: it has not. */
+    bool is_pending;       /* An earlier template has trained, and this one has yet to reach all learners. */
+    struct op_errors last; /* Also reset with the attempt. */
 };
 
 struct op_job_record {
@@ -64,7 +69,10 @@ struct op_job_record {
 /* Earlier and later operators read these keys. Those of the second table are in the member "proven". */
 extern const struct dl_record_field op_job_record_table, op_job_record_proven_table;
 
-void op_job_record_on_edit(struct op_job_record *record, uint64_t digest);
+void op_job_record_on_edit(struct op_job_record *record, uint64_t digest, bool has_trained);
+void op_job_record_on_plan(struct op_job_record *record, const struct op_wanted *wanted, const struct op_plan *plan);
+/* Says which template trained the model of a job that ends now. NULL: the one in its spec. */
+const char *op_job_record_provenance(const struct op_job_record *record);
 void op_job_record_reopen(struct op_job_record *record, struct op_budget budget);
 
 struct op_resumption { /* A job that is over, and its current spec. */

@@ -255,6 +255,68 @@ static void test_the_owner_accepts_another_loss(void)
     }
 }
 
+static bool says(const char *key, const char *part)
+{
+    DL_AUTO_FREE char *text = cJSON_PrintUnformatted(at(job()->json, "status", key));
+    return text != NULL && strstr(text, part) != NULL;
+}
+
+static void run_out_of_memory(void)
+{
+    EACH_PROCESS(it)
+    {
+        if (it->is_up && !it->is_syncer) {
+            end_process(it, "OutOfMemoryError");
+        }
+    }
+    run_scripts();
+}
+
+static void test_a_job_names_the_error_that_ended_it(void)
+{
+    static const char *const next[] = {"new", "old", "typo"}; /* The typo is corrected, reverted or left. */
+    for (size_t i = 0; i < DL_COUNT_OF(next); i++) {
+        begin(2, 2, BOTH("old"));
+        edit_both("typo");
+        WITHIN(300, has_condition("Degraded", "RolloutHalted", "exit code 2"));
+        edit_both(next[i]);
+        pass(300);
+        world.run_more = run_out_of_memory;
+        WITHIN(900, is_in("Failed"));
+        CU_ASSERT(says("message", "OutOfMemoryError") && !says("message", "code 2"));
+        end_world();
+    }
+}
+
+static void test_an_ended_job_says_which_template_trained(void)
+{
+    static const char *const rows[][3] = {{"high-loss", "high-loss", "rollout halted"},
+                                          {"slow", "slow", "rollout did not finish"},
+                                          {"high-loss", "old", NULL},
+                                          {"high-loss", "new", NULL}};
+    static const char *const views[] = {"message", "conditions", "outcome"};
+    for (size_t i = 0; i < 2 * DL_COUNT_OF(rows); i++) {
+        const char *const *row = rows[i / 2];
+        begin(2, 2, BOTH("old"));
+        edit_both(row[0]);
+        pass(150);
+        edit_both(row[1]);
+        pass(250);
+        if (i % 2 == 0) {
+            world.budget = 0;
+        } else {
+            PATCH_WITH(job(), "{'spec':{'activeDeadlineSeconds':1}}");
+        }
+        pass(2);
+        restart_operator();
+        WITHIN(4000, is_in(i % 2 == 0 ? "Succeeded" : "Failed"));
+        for (size_t k = 0; k < DL_COUNT_OF(views); k++) {
+            CU_ASSERT(row[2] != NULL ? says(views[k], row[2]) : !says(views[k], "rollout"));
+        }
+        end_world();
+    }
+}
+
 #define SHAPED(name, group, more, image)                                                                               \
     "{'name':'" name "'," more "'template':{'spec':{'nodeSelector':{'group':'" group                                   \
     "'},'containers':[{'name':'learner','image':'" image "','command':['train']}]}}}"
@@ -426,6 +488,8 @@ UNIT_MAIN("controller_rollout", {"learners are replaced a few at a time", test_l
            test_a_template_that_cannot_train_costs_one_learner_at_most},
           {"an only learner returns to its proven template", test_an_only_learner_returns_to_its_proven_template},
           {"each pool is compared with itself", test_each_pool_is_compared_with_itself},
+          {"a job names the error that ended it", test_a_job_names_the_error_that_ended_it},
+          {"an ended job says which template trained", test_an_ended_job_says_which_template_trained},
           {"a slow start is waited for", test_a_slow_start_is_waited_for},
           {"the owner accepts another loss", test_the_owner_accepts_another_loss},
           {"every other start has the proven template", test_every_other_start_has_the_proven_template},
