@@ -115,7 +115,6 @@ static void take_spec(const struct op_controller *c, struct op_job *job, const s
         op_planner_follow_pools(job->planner, &job->wanted);
     }
     job->wanted.syncers_by_set = true;
-    job->wanted.incarnation_base = job->life->incarnation_base;
     struct op_render render = {.spec = spec, .job_uid = job->uid, .options = &c->options.render};
     uint64_t template_digest = op_syncer_template_digest(&render) + DL_SIZING_VERSION;
     op_sizing_on_spec(job, spec, template_digest, omits_volume);
@@ -206,7 +205,6 @@ void op_intake_reopen(struct op_job *job)
         *job->guest = (struct op_guest){.state = OP_HOME_UNKNOWN};
     }
     job->pod_problem.reason[0] = 0;
-    job->wanted.incarnation_base = job->life->incarnation_base;
 }
 
 static struct op_job *job_new(struct op_controller *c, const struct op_object *object, const char *key)
@@ -247,6 +245,7 @@ static struct op_job *job_new(struct op_controller *c, const struct op_object *o
     job->set.reported_generation = (int64_t)dl_json_u64(status, "observedGeneration", 0);
     op_life_read(job, object->json);
     op_saved_load(c, job, status);
+    op_life_choose_incarnations(job);
     op_setup_init(c, job);
     op_progress_init(job, status);
     op_status_init(job, status);

@@ -14,7 +14,7 @@
  * gets less than one incarnation a second, so the seconds of the job's life are above all of them. */
 static uint64_t incarnation_base(const struct op_job *job)
 {
-    if (job->guest != NULL) { /* The home also remembers earlier jobs that used this invitation. */
+    if (job->guest != NULL || job->record.job.has_found_claims) { /* The syncers also remember earlier jobs. */
         return (uint64_t)(dl_wall_ns() / OP_SECOND);
     }
     int64_t created_ns = job->life->created_ns;
@@ -51,7 +51,6 @@ void op_life_read(struct op_job *job, const cJSON *object)
     life->reported_rounds = dl_json_u64(dl_json_member(status, "syncer"), "round", 0);
     life->ended_generation = (int64_t)dl_json_u64(status, "observedGeneration", 0);
     life->told_generation = life->has_phase && life->phase == OP_JOB_RUNNING ? life->ended_generation : 0;
-    op_life_choose_incarnations(job);
 }
 
 void op_life_on_spec(struct op_job *job, const cJSON *object)

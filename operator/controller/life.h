@@ -22,7 +22,7 @@ struct op_job_life {
     uint64_t reported_rounds;
 };
 
-/* Call when the job's spec turns out to have an invitation. */
+/* Call for a new job, and when it turns out to have an invitation or an earlier job's claims. */
 void op_life_choose_incarnations(struct op_job *job);
 /* Reads the status that an earlier process wrote: this one goes on from there. */
 void op_life_read(struct op_job *job, const cJSON *object);

@@ -190,6 +190,7 @@ static bool plan(struct turn *t)
         return false;
     }
     op_life_start(job, t->wall_ns);
+    job->wanted.incarnation_base = job->life->incarnation_base;
     job->wanted.started_ns = job->life->started_ns;
     job->wanted.capacity_changes = t->c->cache->capacity_changes;
     /* Learners need the token and the spec. Their syncers' addresses are DNS names, known before
@@ -235,7 +236,7 @@ static bool plan(struct turn *t)
     t->is_finishing = progress.finishing;
     op_setup_restrict(t, &progress);
     op_plan_make(job->planner, &t->wanted, &progress, instances, count, t->wall_ns, &t->plan);
-    op_setup_report(t);
+    op_setup_on_plan(t);
     if (!progress.finishing && t->plan.phase != OP_JOB_FINISHING && !op_job_is_over(t->plan.phase)) {
         job->record.job.trained_budget = job->budget;
         op_job_record_on_plan(&job->record, &t->wanted, &t->plan);

@@ -18,6 +18,9 @@
 #include "operator/reconcile/storage_problem.h"
 
 #define BOOT_NS (600 * OP_SECOND) /* A node that has been unready for longer is not booting. */
+/* Learners may have loaded for long, so they stay while syncers restart, get volumes, or wait for released quota. */
+#define BLOCKED_NS (180 * OP_SECOND)
+#define REFUSED_NS (15 * OP_SECOND)
 
 void op_setup_init(const struct op_controller *c, struct op_job *job)
 {
@@ -242,14 +245,28 @@ static void replace(struct turn *t)
     }
 }
 
+/* A backup tool recreates a job around its claims, whose syncers refuse the incarnations that they have seen. */
+static void notice_claims(struct turn *t)
+{
+    struct op_job *job = t->job;
+    const struct op_job_claims *claims = claims_of(t);
+    bool is_new = !job->life->has_phase && job->owned->applied_ns == 0 && job->set.observed == NULL;
+    for (uint32_t i = 0; i < claims->count && !job->record.job.has_found_claims; i++) {
+        if (!claims->items[i].is_leaving && (is_new || claims->items[i].created_ns < job->life->created_ns)) {
+            job->record.job.has_found_claims = true;
+            op_life_choose_incarnations(job);
+        }
+    }
+}
+
 void op_setup_advance(struct turn *t)
 {
     struct op_job *job = t->job;
     struct op_setup *setup = &job->record.job.setup;
+    notice_claims(t);
     /* A syncer remembers the largest model that it has refused, and the edit may have made the model smaller. */
     if (setup->stage == OP_SETUP_HELD && setup->held_for != limits_digest(t) && op_turn_count_syncers(t) == 0) {
         *setup = (struct op_setup){.stage = OP_SETUP_OPEN};
-        job->setup->is_drained = false;
         op_progress_start_over(job);
     }
     if (setup->stage == OP_SETUP_OPEN) {
@@ -300,42 +317,28 @@ static bool expects_syncers(const struct turn *t)
     return expected >= t->job->wanted.shards;
 }
 
-/* A learner's pod names all shards, so none of the first ones may meet the new syncers. */
-static bool pauses(const struct op_job *job)
-{
-    return job->record.job.setup.stage == OP_SETUP_HELD ||
-           (job->record.job.setup.stage == OP_SETUP_REPLACING && changes_shape(job));
-}
-
 void op_setup_restrict(struct turn *t, struct op_progress *progress)
 {
-    const struct op_job *job = t->job;
-    if (job->guest == NULL && !job->progress->has_trained && (t->holds_set || !expects_syncers(t))) {
+    struct op_job *job = t->job;
+    bool is_blocked = job->guest == NULL && !job->progress->has_trained && (t->holds_set || !expects_syncers(t));
+    job->setup->blocked_ns = !is_blocked ? 0 : job->setup->blocked_ns != 0 ? job->setup->blocked_ns : t->now_ns;
+    if (is_blocked) {
+        bool is_refused = job->retries[OP_RETRY_ADMISSION].problem.reason[0] != 0;
+        int64_t due_ns = job->setup->blocked_ns + (is_refused ? REFUSED_NS : BLOCKED_NS);
         t->wanted.endpoints_known = false;
+        t->wanted.withdraws_all = t->now_ns >= due_ns;
+        if (t->now_ns < due_ns) {
+            op_controller_wake(t->c, job->key, due_ns);
+        }
     }
-    if (pauses(job)) {
-        t->wanted.suspend = true;
-        *progress = (struct op_progress){.result = -1}; /* There is nothing to store or upload. */
-    }
+    op_job_record_restrict(&job->record, &t->wanted, progress);
 }
 
-void op_setup_report(struct turn *t)
+void op_setup_on_plan(struct turn *t)
 {
-    struct op_job *job = t->job;
-    struct op_setup *setup = &job->record.job.setup;
-    if (!pauses(job) && setup->stage != OP_SETUP_REPLACING) {
-        return;
+    bool is_drained = t->wanted.stops_syncers && t->plan.is_drained;
+    if (is_drained && !t->job->setup->is_drained) {
+        op_controller_wake(t->c, t->job->key, 0);
     }
-    if (!job->setup->is_drained && t->plan.phase == OP_JOB_SUSPENDED) {
-        op_controller_wake(t->c, job->key, 0);
-    }
-    job->setup->is_drained = t->plan.phase == OP_JOB_SUSPENDED;
-    t->wanted.suspend = job->wanted.suspend;
-    if (!job->wanted.suspend && t->plan.phase < OP_JOB_FINISHING) {
-        t->plan.phase = OP_JOB_PENDING;
-        t->plan.reason = OP_REASON_WAITING;
-        snprintf(t->plan.message, sizeof t->plan.message, "%s",
-                 setup->stage == OP_SETUP_HELD ? "the syncers cannot hold the model"
-                                               : "replacing the first syncers and their claims by larger ones");
-    }
+    t->job->setup->is_drained = is_drained;
 }

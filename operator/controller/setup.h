@@ -21,9 +21,10 @@
 #include "operator/controller/turn.h"
 
 struct op_job_setup {
-    int64_t quiet_ns; /* Monotonic; until then, the previous operator's apply may bring the first set back. */
-    bool is_recorded; /* The watch has shown OP_SETUP_REPLACING in the status. */
-    bool is_drained;  /* The last plan has found no pod. */
+    int64_t quiet_ns;   /* Monotonic; until then, the previous operator's apply may bring the first set back. */
+    int64_t blocked_ns; /* Monotonic; since when an untrained job cannot count on its syncers. 0: it can. */
+    bool is_recorded;   /* The watch has shown OP_SETUP_REPLACING in the status. */
+    bool is_drained;    /* The last plan has found no pod. */
 };
 
 /* Call for a new job, once its record is read. */
@@ -32,8 +33,8 @@ void op_setup_init(const struct op_controller *c, struct op_job *job);
 bool op_setup_on_status(struct op_job *job, const cJSON *status);
 /* Call before the job is planned. Sets the turn's flags about the syncers. */
 void op_setup_advance(struct turn *t);
-/* Call around op_plan_make. In between, a job whose learners must go is planned as a suspended one. */
+/* Call around op_plan_make. */
 void op_setup_restrict(struct turn *t, struct op_progress *progress);
-void op_setup_report(struct turn *t);
+void op_setup_on_plan(struct turn *t);
 
 #endif

@@ -218,14 +218,17 @@ struct op_wanted {
     uint32_t quorum;     /* Learners that a round needs. */
     bool is_quota_full;  /* A quota has refused the last pod. */
     bool suspend;
-    bool rolls_back;      /* With `suspend`: a rollback follows, which removes the stored optimizer state. */
-    int64_t started_ns;   /* Start of the job; 0: the planner's first call. */
-    int64_t deadline_ns;  /* Bound of the job's life from its start; 0: none. */
-    bool endpoints_known; /* Learners have somewhere to connect to. */
-    bool needs_quota;     /* A syncer cannot be created until other pods leave. */
-    bool holds_learners;  /* They have the only current copy of some weights. */
-    bool holds_work;      /* They have trained without a syncer, and that is not merged yet. */
-    bool is_status_stale; /* What the syncers said of the learners may no longer be true. */
+    bool rolls_back;        /* With `suspend`: a rollback follows, which removes the stored optimizer state. */
+    int64_t started_ns;     /* Start of the job; 0: the planner's first call. */
+    int64_t deadline_ns;    /* Bound of the job's life from its start; 0: none. */
+    bool endpoints_known;   /* Learners have somewhere to connect to. */
+    bool needs_quota;       /* A syncer cannot be created until other pods leave. */
+    bool withdraws_all;     /* The job has not trained, and its syncers cannot serve learners or the evaluator. */
+    bool stops_syncers;     /* With `withdraws_all`. */
+    const char *setup_wait; /* Why a new job is still Pending, whatever runs; NULL: it is not. */
+    bool holds_learners;    /* They have the only current copy of some weights. */
+    bool holds_work;        /* They have trained without a syncer, and that is not merged yet. */
+    bool is_status_stale;   /* What the syncers said of the learners may no longer be true. */
     enum op_stop_wish wish;
     uint64_t incarnation_base; /* First incarnations are above it: an earlier planner may have given the lower ones. */
     /* Nodes added, freed or removed so far. A change ends the backoff of scavenging pools. */
@@ -375,6 +378,7 @@ struct op_plan {
     char message[OP_PLAN_TEXT_MAX];
     char unfinished[OP_PLAN_TEXT_MAX / 2]; /* Names a script whose work after training was cut short, or is empty. */
     bool is_evaluator_given_up;
+    bool is_drained;        /* No learner or evaluator is up. */
     const char *state_loss; /* Why this plan loses the optimizer state; NULL: it does not. */
     bool is_keeping;        /* A learner stays to store it. */
     bool is_uploading;      /* The syncers stay for their last upload. */

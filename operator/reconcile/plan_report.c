@@ -86,6 +86,8 @@ void op_planner_report(struct op_planner *planner, struct op_plan *plan)
     count_learners(planner, plan);
     op_planner_report_exits(planner, plan);
     plan->is_evaluator_given_up = op_slot_is(&planner->evaluator, OP_SLOT_GIVEN_UP);
+    plan->is_drained =
+        op_slots_up(planner->learners, planner->learner_count) == 0 && !op_slot_is_up(&planner->evaluator);
     if (planner->ending.unfinished.is_any) {
         describe_unfinished(&planner->ending.unfinished, plan);
     }
@@ -95,10 +97,8 @@ void op_planner_report(struct op_planner *planner, struct op_plan *plan)
         plan->reason = planner->ending.reason;
         snprintf(plan->message, sizeof plan->message, "%s", op_reason_name(planner->ending.reason));
     } else if (planner->wanted->suspend) {
-        uint32_t up = op_slots_up(planner->learners, planner->learner_count) +
-                      (planner->wanted->keeps_syncers ? 0 : op_slots_up(planner->syncers, planner->syncer_count)) +
-                      (op_slot_is_up(&planner->evaluator) ? 1 : 0);
-        plan->phase = up > 0 ? OP_JOB_SUSPENDING : OP_JOB_SUSPENDED;
+        bool has_syncers = !planner->wanted->keeps_syncers && op_slots_up(planner->syncers, planner->syncer_count) > 0;
+        plan->phase = has_syncers || !plan->is_drained ? OP_JOB_SUSPENDING : OP_JOB_SUSPENDED;
         plan->reason = OP_REASON_SUSPENDED;
         snprintf(plan->message, sizeof plan->message, "%s",
                  planner->wanted->keeps_syncers    ? "learners are paused"
@@ -107,6 +107,10 @@ void op_planner_report(struct op_planner *planner, struct op_plan *plan)
                  : plan->is_uploading              ? "uploading the last checkpoint"
                  : planner->upload.is_missed       ? "suspended, but " DL_UPLOAD_MISSED ", so keep the volumes"
                                                    : "suspended as asked");
+    } else if (planner->wanted->setup_wait != NULL) {
+        plan->phase = OP_JOB_PENDING;
+        plan->reason = OP_REASON_WAITING;
+        snprintf(plan->message, sizeof plan->message, "%s", planner->wanted->setup_wait);
     } else if (plan->syncers_ready < planner->wanted->shards) {
         plan->phase = plan->running > 0 && planner->had_syncers ? OP_JOB_RUNNING : OP_JOB_PENDING;
         plan->reason = OP_REASON_WAITING;

@@ -162,11 +162,22 @@ static void run_evaluator(struct op_planner *planner, bool may_start)
     }
 }
 
+/* Crashes for lack of a syncer say nothing about the next start, and nor do those of a syncer that is too small. */
+static void withdraw(struct op_planner *planner, struct op_slot *slot)
+{
+    if (slot->kind != OP_SYNCER && op_slot_is_staying(slot)) {
+        (void)op_planner_withdraw(planner, slot, OP_REASON_WAITING);
+    }
+    if (slot->kind != OP_SYNCER || planner->wanted->stops_syncers) {
+        op_backoff_reset(slot);
+    }
+}
+
 static void run(struct op_planner *planner)
 {
     const struct op_wanted *wanted = planner->wanted;
-    bool may_start = wanted->endpoints_known && !wanted->needs_quota;
-    planner->plan->syncers_wanted = wanted->shards;
+    bool may_start = wanted->endpoints_known && !wanted->needs_quota && !wanted->withdraws_all;
+    planner->plan->syncers_wanted = wanted->stops_syncers ? 0 : wanted->shards;
     op_planner_forget_upload(planner);
     op_planner_heal(planner);
     op_planner_fall_back(planner);
@@ -178,7 +189,11 @@ static void run(struct op_planner *planner)
     op_planner_scavenge(planner);
     op_planner_yield(planner);
     struct op_slot *donor = op_planner_scale(planner);
-    op_planner_free_quota(planner);
+    if (wanted->withdraws_all) {
+        op_planner_visit_slots(planner, withdraw);
+    } else {
+        op_planner_free_quota(planner);
+    }
     for (uint32_t i = 0; i < wanted->shards && i < planner->syncer_count; i++) {
         op_slot_want(&planner->syncers[i]);
         if (!wanted->syncers_by_set && is_startable(planner, &planner->syncers[i])) {

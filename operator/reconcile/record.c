@@ -15,7 +15,7 @@ const struct dl_record_field op_job_record_table = DL_TABLE(
         DL_VALUE("heldFor", job.setup.held_for), DL_VALUE("message", job.setup.message)), OPTIONAL),
     DL_VALUE("parameters", job.parameters), DL_VALUE("limitRange", job.syncer_violations),
     DL_VALUE("tokenBudget", job.trained_budget.tokens), DL_VALUE("roundBudget", job.trained_budget.rounds),
-    DL_VALUE("keyId", job.key_id),
+    DL_VALUE("keyId", job.key_id), DL_VALUE("foundClaims", job.has_found_claims, OPTIONAL),
     DL_GROUP("outage", DL_FIELDS(
         DL_VALUE("holders", job.outage.holders), DL_VALUE("tokensPerSecond", job.outage.tokens_per_second),
         DL_VALUE("since", job.outage.since_ns), DL_VALUE("lostSeconds", job.outage.lost_seconds),
@@ -70,6 +70,22 @@ void op_job_record_reopen(struct op_job_record *record, struct op_budget budget)
     record->job.trained_budget = budget;
     record->attempt = (struct op_for_attempt){0};
     record->edit.last = (struct op_errors){0};
+}
+
+void op_job_record_restrict(const struct op_job_record *record, struct op_wanted *wanted, struct op_progress *progress)
+{
+    const struct op_for_job *job = &record->job;
+    bool is_held = job->setup.stage == OP_SETUP_HELD;
+    if (!is_held && job->setup.stage != OP_SETUP_REPLACING) {
+        return;
+    }
+    wanted->setup_wait =
+        is_held ? "the syncers cannot hold the model" : "replacing the first syncers and their claims by larger ones";
+    /* A learner's pod names all shards, so none of the first ones may meet the new syncers. */
+    if (is_held || job->shards != 0 || job->fragments != 0) {
+        wanted->withdraws_all = wanted->stops_syncers = true;
+        *progress = (struct op_progress){.result = -1}; /* There is nothing to store or upload. */
+    }
 }
 
 static bool is_raised(uint64_t before, uint64_t now)

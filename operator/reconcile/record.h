@@ -30,6 +30,7 @@ struct op_for_job {                               /* Never reset. */
     bool fails_over_by_default, rolls_by_default; /* What Auto means. False for jobs older than these features. */
     bool chooses_shards;        /* The job began without syncer.shards, under an operator that chooses them. */
     uint32_t shards, fragments; /* As chosen; 0: the spec's value, or its default. */
+    bool has_found_claims;      /* Some were there before its first StatefulSet, and may know higher incarnations. */
     struct op_setup setup;
     uint64_t parameters;             /* The model's size as the syncers reported it; 0: unknown. */
     uint32_t syncer_violations;      /* See admission.h. */
@@ -74,6 +75,9 @@ void op_job_record_on_plan(struct op_job_record *record, const struct op_wanted 
 /* Says which template trained the model of a job that ends now. NULL: the one in its spec. */
 const char *op_job_record_provenance(const struct op_job_record *record);
 void op_job_record_reopen(struct op_job_record *record, struct op_budget budget);
+
+/* Keeps learners away from first syncers that cannot hold the model. */
+void op_job_record_restrict(const struct op_job_record *record, struct op_wanted *wanted, struct op_progress *progress);
 
 struct op_resumption { /* A job that is over, and its current spec. */
     enum op_job_phase phase;

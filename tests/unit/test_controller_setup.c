@@ -307,6 +307,56 @@ static void test_no_learner_starts_while_the_syncer_is_blocked(void)
     end();
 }
 
+static void test_learners_leave_while_the_sized_syncer_is_blocked(void)
+{
+    static const uint64_t sizes[] = {10000000, BILLION}; /* The first syncer is restarted, or replaced. */
+    for (size_t i = 0; i < 2 * DL_COUNT_OF(sizes); i++) {
+        begin(sizes[i / 2], "");
+        for (int left = 60; left > 0 && world.learners_started == 0; left--) {
+            pass(1);
+        }
+        world.lacks_class = i % 2 == 0;
+        world.syncer_waits = i % 2 == 1 ? "ImagePullBackOff" : NULL;
+        pass(240);
+        CU_ASSERT(world.learners_started == 4 && count_pods("learner") == 0);
+        world.lacks_class = false;
+        world.syncer_waits = NULL;
+        CU_ASSERT(comes_to_train(1));
+        end();
+    }
+}
+
+static long incarnation_of(const struct object *pod)
+{
+    return has_role(pod, "learner") ? strtol(strrchr(pod->name, '-') + 1, NULL, 10) : 0;
+}
+
+static void test_a_job_around_old_claims_has_higher_incarnations(void)
+{
+    long highest = 0;
+    begin(1000, "");
+    for (int round = 0; round < 5; round++) {
+        long before = highest;
+        pass(60);
+        CU_ASSERT(trains(1) && count_pods("learner") == 4);
+        EACH_OBJECT(pod, &op_res_pods)
+        {
+            CU_ASSERT(!has_role(pod, "learner") || incarnation_of(pod) > before);
+            highest = DL_MAX(highest, incarnation_of(pod));
+            erase(pod);
+        }
+        if (round % 2 == 0) {
+            thing_of(of_shard(&op_res_claims, "state-", 0))->set_id = 0;
+            erase(syncer_set());
+            erase(job());
+            create(&op_res_jobs, "demo", manifest(""));
+        } else {
+            restart_operator();
+        }
+    }
+    end();
+}
+
 static void test_a_replacement_requests_what_the_first_pod_did(void)
 {
     for (uint64_t billions = 1; billions < 70; billions *= 4) {
@@ -376,4 +426,6 @@ UNIT_MAIN("controller_setup",
           {"a checkpoint in the bucket decides", test_a_checkpoint_in_the_bucket_decides},
           {"no learner starts while the syncer is blocked", test_no_learner_starts_while_the_syncer_is_blocked},
           {"a replacement requests what the first pod did", test_a_replacement_requests_what_the_first_pod_did},
+          {"learners leave while the sized syncer is blocked", test_learners_leave_while_the_sized_syncer_is_blocked},
+          {"a job around old claims has higher incarnations", test_a_job_around_old_claims_has_higher_incarnations},
           {"replacing an unchanged manifest changes nothing", test_replacing_an_unchanged_manifest_changes_nothing})

@@ -236,7 +236,7 @@ static void run_pod(struct object *pod)
         erase(pod);
     } else if (thing->has_ended || find(&op_res_config_maps, "demo-spec") == NULL || ++thing->age < START_SECONDS) {
         return;
-    } else if (is_syncer && world.syncer_waits != NULL) {
+    } else if (is_syncer && !thing->is_up && world.syncer_waits != NULL) {
         PATCH_WITH(pod, "{'status':{'containerStatuses':[{'state':{'waiting':{'reason':'%s'}}}]}}", world.syncer_waits);
     } else if (!thing->is_up && is_syncer && !start_syncer(pod)) {
         thing->has_ended = true;
