@@ -3,7 +3,7 @@
  *
  * At all times, the operator must not stop the last holder of the training state without storing it or saying so, nor
  * start code that a rollback has abandoned. Once the events end, the job must train at full strength on a template that
- * works. SIM_SEEDS=N draws more; SIM_SEED=N runs one seed and tells its story. */
+ * works. SIM_SEEDS=N draws more, from SIM_FIRST on; SIM_SEED=N runs one seed and tells its story. */
 #include "tests/unit/unit.h"
 #include "tests/unit/virtual_scripts.h"
 
@@ -25,7 +25,7 @@ static struct owner {
     bool is_unprotected; /* It was rolled back in the middle of a rollout, so it may have no proven template. */
     int steady_seconds;
     int last_upset; /* When a holder of the state, or a syncer, last ended without the operator's doing. */
-    int reported_losses;
+    int reported_losses, passes_left;
 } owner;
 static char fault[400];
 
@@ -315,14 +315,33 @@ static void settle(void)
     }
 }
 
-static bool run_seed(uint64_t seed)
+/* An operator with one pass never hears an answer, so it starts nothing. The job advances under longer-lived ones
+ * between such series, which therefore begin at any point of its work. */
+static void restart_after_pass(void)
+{
+    if (--owner.passes_left < 0) {
+        stop_operator();
+        start_operator();
+        owner.passes_left = draw(8) == 0 ? draw(60) : 0;
+    }
+}
+
+static void restart_after_every_pass(void)
+{
+    stop_operator();
+    start_operator();
+}
+
+static bool run_seed(uint64_t seed, void (*after_pass)(void))
 {
     begin(seed);
+    api.after_pass = after_pass;
     api.is_slow = draw(3) == 0;
     for (int i = 1; i <= EVENTS; i++) {
         disturb(draw_event(), i);
         pass(draw(2) == 0 ? draw(15) : draw(120));
     }
+    api.after_pass = NULL;
     api.is_slow = false;
     tell("the events are over");
     for (int left = SETTLE_SECONDS_MAX; left > 0 && owner.is_rolling_back; left--) {
@@ -345,22 +364,39 @@ static bool run_seed(uint64_t seed)
     return fault[0] == 0;
 }
 
+static void run_seeds(uint64_t usual, void (*after_pass)(void))
+{
+    const char *one = getenv("SIM_SEED"), *many = getenv("SIM_SEEDS"), *from = getenv("SIM_FIRST");
+    uint64_t first = one != NULL ? strtoul(one, NULL, 10) : from != NULL ? strtoul(from, NULL, 10) : 0;
+    uint64_t count = one != NULL ? 1 : many != NULL ? strtoul(many, NULL, 10) : usual;
+    for (uint64_t seed = first; seed < first + count; seed++) {
+        CU_ASSERT(run_seed(seed, after_pass));
+    }
+}
+
 static void test_overlapping_events(void)
 {
-    const char *one = getenv("SIM_SEED"), *many = getenv("SIM_SEEDS");
-    uint64_t first = one != NULL ? strtoul(one, NULL, 10) : 0;
-    uint64_t count = one != NULL ? 1 : many != NULL ? strtoul(many, NULL, 10) : UNIT_SEEDS(100, 10);
-    for (uint64_t seed = first; seed < first + count; seed++) {
-        CU_ASSERT(run_seed(seed));
-    }
+    run_seeds(UNIT_SEEDS(100, 10), NULL);
+}
+
+static void test_restarts_after_every_pass(void)
+{
+    run_seeds(2, restart_after_every_pass);
+}
+
+static void test_series_of_restarts(void)
+{
+    run_seeds(4, restart_after_pass);
 }
 
 static void test_seeds_that_have_failed(void)
 {
-    CU_ASSERT(run_seed(617));  /* The owner's fix comes while the job is failing. */
-    CU_ASSERT(run_seed(782));  /* The job is suspended while no syncer can store its state. */
-    CU_ASSERT(run_seed(1769)); /* Trials fail while no operator runs. */
+    CU_ASSERT(run_seed(617, NULL));  /* The owner's fix comes while the job is failing. */
+    CU_ASSERT(run_seed(782, NULL));  /* The job is suspended while no syncer can store its state. */
+    CU_ASSERT(run_seed(1769, NULL)); /* Trials fail while no operator runs. */
 }
 
 UNIT_MAIN("controller_overlap", {"events overlap, then the job trains on", test_overlapping_events},
+          {"the operator restarts after every pass", test_restarts_after_every_pass},
+          {"the operator restarts in series", test_series_of_restarts},
           {"seeds that have failed", test_seeds_that_have_failed})

@@ -60,6 +60,7 @@ static struct api {
     int reflector_count;
     struct op_timer *timer;
     bool is_down, is_slow, has_full_quota, tells;
+    void (*after_pass)(void);             /* Called when the operator has looked at its jobs; NULL is fine. */
     void (*take_order)(const char *url);  /* Gets the orders to the syncers; NULL is fine. */
     bool (*is_invalid)(const cJSON *pod); /* NULL: every pod is valid. */
     struct {
@@ -374,6 +375,9 @@ static void api_turn(void)
     if (api.timer != NULL && api.timer->is_running && api.now_ns >= api.timer->due_ns) {
         api.timer->is_running = false;
         api.timer->fire(api.timer->context, api.now_ns);
+        if (api.after_pass != NULL) {
+            api.after_pass();
+        }
     }
 }
 
