@@ -113,6 +113,13 @@ cJSON *op_manifests_part(const struct op_submission *submission, uint32_t index,
     op_tree_text(op_tree_object(metadata, "labels"), OP_LABEL_INSTANCE, submission->name);
     op_tree_text(op_tree_object(metadata, "labels"), OP_LABEL_COMPONENT, "code");
     set_owner(submission, metadata, job_uid);
+    if (job_uid == NULL) { /* A proven template needs its code after that has left the manifests. */
+        cJSON *annotations = op_tree_object(metadata, "annotations");
+        op_tree_text(annotations, "argocd.argoproj.io/sync-options", "Prune=false");
+        op_tree_text(annotations, "argocd.argoproj.io/compare-options", "IgnoreExtraneous");
+        op_tree_text(annotations, "kustomize.toolkit.fluxcd.io/prune", "disabled");
+        op_tree_text(annotations, "helm.sh/resource-policy", "keep");
+    }
     op_tree_bool(root, "immutable", true);
     snprintf(name, sizeof name, "part-%03u", index);
     op_tree_text(op_tree_object(root, "binaryData"), name, encoded);

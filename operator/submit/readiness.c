@@ -31,7 +31,9 @@ struct survey {
     char class[254];    /* That of the claims; empty: none, or unknown. */
     struct group first; /* The syncers at the start, */
     struct group sized; /* and for the model, within the chart's default limits. */
-    struct group learners[DL_SPEC_POOLS_MAX];
+    struct group learners[DL_SPEC_POOLS_MAX], evaluator;
+    struct group output; /* That claim, with the pod that writes the final export. */
+    uint32_t code_parts;
 };
 
 static const char *name_of(const cJSON *object)
@@ -77,19 +79,20 @@ static struct group render_syncers(const struct dl_spec *spec)
                           .volume = spec->invitation[0] == 0 ? op_quantity(spec->syncer.storage_size) : 0};
 }
 
-static struct group render_learners(const struct dl_spec *spec, uint32_t pool)
+static struct group render_workers(const struct dl_spec *spec, enum op_kind kind, uint32_t pool)
 {
     DL_AUTO_FREE char *text = NULL;
     struct dl_err ignored;
     const struct op_render render = {.spec = spec, .job_uid = "uid", .options = &any_images};
     const struct op_pod_id id = {
-        .kind = OP_LEARNER, .incarnation = 1, .pods = spec->learners.pools[pool].pods_per_learner};
+        .kind = kind, .incarnation = 1, .pods = kind == OP_LEARNER ? spec->learners.pools[pool].pods_per_learner : 1};
     return (struct group){.pod = op_render_pod(&render, &id, pool, &text, &ignored) == DL_OK ? cJSON_Parse(text) : NULL,
-                          .count = spec->learners.pools[pool].replicas * id.pods};
+                          .count = kind == OP_LEARNER ? spec->learners.pools[pool].replicas * id.pods : 1};
 }
 
-/* Sets the shards and sizes that the operator would choose within the chart's default limits. */
-static void size_for_model(struct dl_spec *spec, const struct op_readiness *wanted)
+/* Sets the shards and sizes that the operator would choose within the chart's default limits, and returns the
+ * bytes of the output claim. */
+static double size_for_model(struct dl_spec *spec, const struct op_readiness *wanted)
 {
     const cJSON *written = dl_json_member(dl_json_member(wanted->job, "spec"), "syncer");
     const struct op_autosize_caps caps = {.memory_bytes = op_quantity(DL_SIZING_MEMORY_MAX),
@@ -105,6 +108,9 @@ static void size_for_model(struct dl_spec *spec, const struct op_readiness *want
         op_autosize_grow(&sizing, &caps, spec, parameters);
         (void)!op_autosize_apply(&sizing, &caps, 0, spec);
     }
+    char output[sizeof spec->syncer.storage_size];
+    op_autosize_output(&sizing, spec, parameters, output);
+    return op_quantity(output);
 }
 
 /* --- storage --- */
@@ -236,6 +242,42 @@ static double demand_of(const struct survey *s, const struct group *group, const
     return each * group->count;
 }
 
+static double workers_demand(const struct survey *s, const char *key)
+{
+    double all = demand_of(s, &s->evaluator, key);
+    for (uint32_t i = 0; i < s->spec->learners.pool_count; i++) {
+        all += demand_of(s, &s->learners[i], key);
+    }
+    return all;
+}
+
+/* The export begins when the workers have left, and its readers take the syncers' place. */
+static double peak_demand(const struct survey *s, const char *key)
+{
+    return demand_of(s, &s->sized, key) + DL_MAX(workers_demand(s, key), demand_of(s, &s->output, key));
+}
+
+/* Counts what is neither a pod nor a claim. A key is "RESOURCE", "count/RESOURCE" or "count/RESOURCE.GROUP". */
+static double count_objects(const struct survey *s, const char *key)
+{
+    char name[64];
+    bool is_count = strncmp(key, "count/", 6) == 0, is_site = s->spec->invitation[0] != 0;
+    key += is_count ? 6 : 0;
+    snprintf(name, sizeof name, "%.*s", (int)strcspn(key, is_count ? "." : ""), key);
+    double count = strcmp(name, "secrets") == 0 && !is_site ? workers_demand(s, "pods")
+                   : strcmp(name, "configmaps") == 0        ? s->code_parts
+                                                            : strcmp(name, "services.loadbalancers") == 0 &&
+                                                           s->spec->syncer.expose.type == DL_EXPOSE_LOAD_BALANCER;
+    for (enum op_owned owned = 0; owned < OP_OWNED_COUNT; owned++) {
+        bool exists = owned >= OP_OWNED_PUBLIC ? op_expose_needs(s->spec->syncer.expose.type, owned)
+                      : owned == OP_OWNED_PEERS
+                          ? op_spec_has_gangs(s->spec)
+                          : owned != OP_OWNED_OUTPUT && !(is_site && owned == OP_OWNED_EXPORT_POLICY);
+        count += exists && strcmp(name, op_owned_kinds[owned].resource) == 0;
+    }
+    return count;
+}
+
 static const char *amount_text(const char *key, double amount, char out[32])
 {
     bool is_bytes = strstr(key, "memory") != NULL || strstr(key, "hugepages") != NULL ||
@@ -250,15 +292,12 @@ static enum dl_rc check_limit(const struct survey *s, const cJSON *quota, const 
     const char *key = limit->string;
     const cJSON *used = dl_json_member(dl_json_member(quota, "status"), "used");
     double hard = op_quantity(limit->valuestring), left = hard - op_quantity(dl_json_text(used, key, "0"));
-    double least = demand_of(s, &s->first, key), all = demand_of(s, &s->sized, key);
+    double least = demand_of(s, &s->first, key), all = peak_demand(s, key) + count_objects(s, key);
     if (least > hard * (1 + 1e-9)) {
         return dl_err_set(err, DL_EINVAL,
                           "ResourceQuota %s allows %s of %s, but the syncers alone need %s: raise it, or lower what "
                           "spec.syncer asks for",
                           name_of(quota), amount_text(key, hard, one), key, amount_text(key, least, other));
-    }
-    for (uint32_t i = 0; i < s->spec->learners.pool_count; i++) {
-        all += demand_of(s, &s->learners[i], key);
     }
     if (all > 0 && all > left + hard * 1e-9) {
         fprintf(stderr,
@@ -343,7 +382,7 @@ static enum dl_rc check_all(struct survey *s, bool keeps_name, struct dl_err *er
 
 enum dl_rc op_readiness_check(struct op_cluster *cluster, const struct op_readiness *wanted, struct dl_err *err)
 {
-    struct survey s = {.cluster = cluster};
+    struct survey s = {.cluster = cluster, .code_parts = wanted->code_parts};
     DL_AUTO_FREE char *text = cJSON_PrintUnformatted(wanted->job);
     enum dl_rc rc = text != NULL ? dl_spec_parse_stored(text, strlen(text), "the job", &s.spec, err)
                                  : dl_err_set(err, DL_ENOMEM, "no memory for the job");
@@ -351,15 +390,22 @@ enum dl_rc op_readiness_check(struct op_cluster *cluster, const struct op_readin
         return rc;
     }
     s.first = render_syncers(s.spec);
-    size_for_model(s.spec, wanted);
+    double output_bytes = size_for_model(s.spec, wanted);
     s.sized = render_syncers(s.spec);
+    if (s.spec->invitation[0] == 0) {
+        s.output = (struct group){.pod = s.sized.pod, .count = 1, .volume = output_bytes};
+        if (op_spec_is_built_in(s.spec) || s.spec->evaluator.command.count > 0) {
+            s.evaluator = render_workers(s.spec, OP_EVALUATOR, 0);
+        }
+    }
     for (uint32_t i = 0; i < s.spec->learners.pool_count; i++) {
-        s.learners[i] = render_learners(s.spec, i);
+        s.learners[i] = render_workers(s.spec, OP_LEARNER, i);
     }
     rc = check_all(&s, wanted->keeps_name, err);
     for (uint32_t i = 0; i < s.spec->learners.pool_count; i++) {
         cJSON_Delete(s.learners[i].pod);
     }
+    cJSON_Delete(s.evaluator.pod);
     cJSON_Delete(s.sized.pod);
     cJSON_Delete(s.first.pod);
     dl_spec_free(s.spec);

@@ -9,6 +9,7 @@
 struct op_readiness {
     const cJSON *job;    /* As it would be created. */
     uint64_t parameters; /* The size of a custom model; 0: unknown. */
+    uint32_t code_parts; /* ConfigMaps that are created with it. */
     bool keeps_name;     /* So the job would use claims that have its name. */
 };
 

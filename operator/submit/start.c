@@ -102,7 +102,8 @@ static enum dl_rc check_readiness(struct op_cluster *cluster, struct op_submissi
     DL_AUTO_JSON cJSON *job = NULL;
     submission.name = submission.spec->name;
     enum dl_rc rc = op_manifests_job(&submission, &job, err);
-    return rc == DL_OK ? op_readiness_check(cluster, &(struct op_readiness){.job = job}, err) : rc;
+    const struct op_readiness wanted = {.job = job, .code_parts = op_manifests_part_count(&submission)};
+    return rc == DL_OK ? op_readiness_check(cluster, &wanted, err) : rc;
 }
 
 enum dl_rc op_submit_start(struct op_cluster *cluster, struct op_submission submission, struct op_submit_join *join,

@@ -76,7 +76,15 @@ CASES = [
         0,
         "new creates no",
     ),
-    ({QUOTAS: quota("requests.storage", "20Gi")}, JOB, 0, None),
+    ({QUOTAS: quota("requests.storage", "40Gi")}, JOB, 0, None),
+    ({QUOTAS: quota("requests.storage", "20Gi")}, JOB, 0, "the job needs 40Gi"),
+    *(
+        ({QUOTAS: quota(key, str(count - short))}, GPUS, 0, f"the job needs {count}," if short else None)
+        for key, count in {"persistentvolumeclaims": 2, "secrets": 7, "count/services": 2, "configmaps": 1,
+                           "count/statefulsets.apps": 1, "count/networkpolicies.networking.k8s.io": 2}.items()
+        for short in (0, 1)
+    ),
+    ({QUOTAS: quota("services.loadbalancers", "0")}, JOB, 0, None),
     (
         {QUOTAS: quota("requests.storage", "19Gi")},
         JOB,
@@ -156,6 +164,14 @@ def test_several_pods_with_the_default_image_are_warned_of(build):
             me.write({"job.yaml": job})
             done = me.call("submit", "job.yaml", "--dry-run", *options, "--", "python3", "train.py")
             check(done.returncode == 0 and ("no RDMA libraries" in done.stderr) == warns, f"{job}: {done.stderr}")
+
+
+def test_gitops_tools_keep_the_code(build):
+    with project(build) as me:
+        printed = me.call("submit", "job.yaml", "--dry-run", "--", "python3", "train.py").stdout
+        job, code = printed.split("kind: ConfigMap")
+        for mark in ("Prune=false", "kustomize.toolkit.fluxcd.io/prune", "helm.sh/resource-policy"):
+            check(mark in code and mark not in job, f"{mark}: {printed}")
 
 
 def test_an_invitation_waits_for_the_shards(build):
