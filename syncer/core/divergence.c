@@ -39,10 +39,15 @@ bool sy_divergence_has_collapsed(const struct sy_divergence *state)
 }
 
 /* Learners repair some of the damage between two merges, so the loss of a diverged model can dip below the first. */
-bool sy_divergence_is_plain(const struct sy_divergence *state)
+static bool has_exploded(const struct sy_divergence *state)
 {
     double halfway_back = fmin(state->first_loss, (state->first_loss + state->reference) / 2);
     return state->growth >= GROWTH_MAX && state->loss > (state->plain_syncs > 0 ? halfway_back : state->first_loss);
+}
+
+bool sy_divergence_is_plain(const struct sy_divergence *state)
+{
+    return has_exploded(state) && state->loss > -state->reference; /* As for a collapse in follow_best. */
 }
 
 bool sy_divergence_is_hopeless(const struct sy_divergence *state, uint32_t fragments, struct sy_divergence_trial *trial)
@@ -71,8 +76,10 @@ static void follow_best(struct sy_divergence *state, const struct sy_divergence_
     state->revision = merge->revision;
     state->best = state->syncs < state->rebase_syncs ? state->loss : fmin(state->best, state->loss);
     state->usual = fmin(state->loss, state->usual + (state->loss - state->usual) * step / ACCEPT_SYNCS);
-    bool has_risen = state->risen_syncs > 0 ? !sy_loss_has_recovered(state->loss, state->best)
-                                            : sy_loss_is_far_above(state->loss, state->best);
+    /* A policy loss dips below zero, and returns as the policy improves. So it must end up well above zero. */
+    double best = state->best < 0 ? fmax(state->first_loss, -state->best) : state->best;
+    bool has_risen =
+        state->risen_syncs > 0 ? !sy_loss_has_recovered(state->loss, best) : sy_loss_is_far_above(state->loss, best);
     state->risen_syncs = has_risen ? state->risen_syncs + step : 0;
     if (!has_risen && is_near(state, merge, state->usual)) {
         state->proven_tokens = fmax(state->proven_tokens, (double)merge->tried_tokens);
@@ -93,7 +100,7 @@ void sy_divergence_observe(struct sy_divergence *state, const struct sy_divergen
     state->high_syncs = is_high ? state->high_syncs + step : 0;
     state->growth = is_high && state->good_norm > 0 ? fmax(state->growth, merge->norm / state->good_norm) : 0;
     state->restraint = fmin(fmax(state->restraint + step / (is_high ? RESTRAIN_SYNCS : -ACCEPT_SYNCS), 0), 1);
-    state->plain_syncs = sy_divergence_is_plain(state) ? state->plain_syncs + step : 0;
+    state->plain_syncs = has_exploded(state) ? state->plain_syncs + step : 0;
     if (state->high_syncs >= ACCEPT_SYNCS && state->plain_syncs == 0) {
         state->reference = state->loss;
     }

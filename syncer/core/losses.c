@@ -139,7 +139,9 @@ void sy_losses_text(const struct sy_losses *losses, char *text, size_t size)
     if (is_validation || sy_divergence_has_collapsed(&losses->divergence)) {
         snprintf(text, size, "the model gets worse: %s loss %.3g, it was %.3g. Unless that is intended, %s%s",
                  is_validation ? "validation" : "training", is_validation ? validation->last : losses->divergence.loss,
-                 is_validation ? validation->best : losses->divergence.best, way_back(losses), losses->good_checkpoint);
+                 is_validation ? validation->best : losses->divergence.best,
+                 losses->good_checkpoint[0] != 0 ? way_back(losses) : "check the learning rate and the data",
+                 losses->good_checkpoint);
     }
 }
 

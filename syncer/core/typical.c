@@ -71,6 +71,9 @@ double sy_typical_loss(const struct sy_reports *reports)
 
 static bool is_typical_loss(double loss, double typical)
 {
+    if (typical < 0) {
+        return fabs(loss) <= OUTLIER * -typical + LOSS_NOISE;
+    }
     return !isfinite(typical) || (loss <= OUTLIER * typical + LOSS_NOISE && loss >= typical / OUTLIER - LOSS_NOISE);
 }
 

@@ -74,6 +74,22 @@ static void test_the_full_step_returns_if_it_was_not_the_cause(void)
     CU_ASSERT_EQUAL(state.restraint, 0);
 }
 
+static void test_a_policy_loss_may_return_to_zero(void)
+{
+    for (int scale = 1; scale <= 1000; scale *= 10) {
+        for (int end = -1; end <= 2; end++) {
+            struct sy_divergence state = {0};
+            double last = scale * (end == 2 ? 5 : 0.1 * end);
+            (void)follow(&state, -0.5 * scale, (const struct stage[]){{10, -scale, 2}, {50, last, 2}, {50, last, 2}},
+                         3);
+            CU_ASSERT_EQUAL(sy_divergence_has_collapsed(&state), end == 2);
+        }
+    }
+    struct sy_divergence state = {0}; /* The weights grow as the policy becomes sure. */
+    (void)follow(&state, -1, (const struct stage[]){{5, -1, 1}, {20, -0.01, 9}, {100, 0, 10}}, 3);
+    CU_ASSERT(!sy_divergence_is_plain(&state) && !was_hopeless);
+}
+
 static void test_good_tokens_end_where_the_rise_began(void)
 {
     struct sy_divergence state = {0};
@@ -136,4 +152,5 @@ UNIT_MAIN("divergence",
           {"intended rises are no collapse", test_intended_rises_are_no_collapse},
           {"only an explosion counts as diverged", test_only_an_explosion_counts_as_diverged},
           {"the full step returns if it was not the cause", test_the_full_step_returns_if_it_was_not_the_cause},
-          {"good tokens end where the rise began", test_good_tokens_end_where_the_rise_began})
+          {"good tokens end where the rise began", test_good_tokens_end_where_the_rise_began},
+          {"a policy loss may return to zero", test_a_policy_loss_may_return_to_zero})
