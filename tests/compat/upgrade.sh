@@ -15,15 +15,15 @@ oldest_programs=17278d8
 oldest_streams=66740dd
 oldest_failover=354e5bf4
 newest_without_tails=c0e8e441
-last_release=b0d51ec3
+newest_without_warnings=b0d51ec3
+releases=(b0d51ec3 7c8f3435) # 0.4.0 and 0.5.0
 
-for commit in $oldest_data $oldest_programs; do
+for commit in $oldest_data $oldest_programs "${releases[@]}"; do
     tests/compat/old_tree.sh "$commit" > /dev/null
 done
 
 export OLD_TREE=$trees/$oldest_programs
-RELEASE_TREE=$(tests/compat/old_tree.sh $last_release)
-export RELEASE_TREE
+release_trees=("${releases[@]/#/$trees/}")
 
 on_cluster() { # on_cluster TREE TEST
     [ ! -e "$1/images/agent.c" ] || make --no-print-directory -C "$1" SAN= DEBUG= build/release/tools/diloco-agent
@@ -36,22 +36,29 @@ for part in "$@"; do
         runs)
             release/test_upgrade.py "$trees/$oldest_data/build/release/bin" "$build/bin" --learners-refused
             release/test_upgrade.py "$OLD_TREE/build/release/bin" "$build/bin"
-            release/test_upgrade.py "$RELEASE_TREE/build/release/bin" "$build/bin"
+            for tree in "${release_trees[@]}"; do
+                release/test_upgrade.py "$tree/build/release/bin" "$build/bin"
+            done
             tailless=$(tests/compat/old_tree.sh $newest_without_tails)
-            for tree in "$tailless" "$RELEASE_TREE"; do
+            for tree in "$tailless" "${release_trees[@]}"; do
                 OLD_TREE=$tree /usr/bin/python3 tests/compat/test_mixed_buffers.py --build "$build"
             done
-            /usr/bin/python3 tests/compat/test_mixed_warnings.py --build "$build"
+            RELEASE_TREE=$trees/$newest_without_warnings /usr/bin/python3 tests/compat/test_mixed_warnings.py --build "$build"
             ;;
         pytorch)
             STREAM_TREE=$(tests/compat/old_tree.sh $oldest_streams)
             export STREAM_TREE
-            "$(tests/pytorch.sh)" tests/compat/test_mixed_pytorch.py --build "$build"
-            "$(tests/pytorch.sh)" tests/compat/test_stored_optimizer.py --build "$build"
+            for tree in "${release_trees[@]}"; do
+                RELEASE_TREE=$tree "$(tests/pytorch.sh)" tests/compat/test_mixed_pytorch.py --build "$build"
+                RELEASE_TREE=$tree "$(tests/pytorch.sh)" tests/compat/test_stored_optimizer.py --build "$build"
+            done
             ;;
         cluster)
             make --no-print-directory IMAGE_TAG=test images
-            on_cluster "$RELEASE_TREE" test_helm_upgrade.py
+            for tree in "${release_trees[@]}"; do
+                on_cluster "$tree" test_helm_upgrade.py
+                on_cluster "$tree" test_helm_trial.py
+            done
             on_cluster "$OLD_TREE" test_helm_upgrade.py
             tree=$(tests/compat/old_tree.sh $oldest_failover)
             on_cluster "$tree" test_helm_failover.py
