@@ -68,6 +68,7 @@ struct dl_learner_status {
     enum dl_learner_link link;
     uint64_t step, tokens;
     double tokens_per_second, step_seconds, loss; /* Loss NaN: unknown. */
+    bool is_loss_infinite;                        /* Or NaN. `loss` is then the last finite one. */
     uint64_t behind;                              /* Versions yet to be applied, the most over fragments. */
     double heard_seconds_ago, waited_seconds;
     uint64_t pushes_merged, pushes_refused;

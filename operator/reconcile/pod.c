@@ -664,8 +664,8 @@ void op_pod_instance(const struct op_pod *pod, const struct op_pod_context *cont
         out->has_merged = learner->pushes_merged > 0;
         out->delivery = (struct op_delivery){.merged = learner->pushes_merged,
                                              .refused = learner->pushes_refused,
-                                             .has_loss = !isnan(learner->loss),
-                                             .loss = learner->loss};
+                                             .has_loss = learner->is_loss_infinite || !isnan(learner->loss),
+                                             .loss = learner->is_loss_infinite ? INFINITY : learner->loss};
         out->lacks_state = learner->lacks_state;
         out->is_paused = learner->is_paused;
         out->behind = learner->behind;

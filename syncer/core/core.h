@@ -369,6 +369,7 @@ struct sy_member_view {
     const char *pool, *site; /* As it says; empty: it does not. Borrowed until the next event. */
     uint64_t step, tokens;
     float loss;
+    bool is_loss_infinite;
     double step_seconds; /* Running estimate of one inner step. */
     double tokens_per_second;
     int64_t heard_ns; /* When it was last heard. */

@@ -261,4 +261,5 @@ void sy_reports_time_use(struct sy_reports *reports, uint32_t m, const struct dl
     report->waited_ns = waited_ns;
     report->waited_pull_ns = waited_pull_ns;
     report->loss = isfinite(meta->loss) ? meta->loss : report->loss;
+    report->is_loss_infinite = isnan(meta->loss) ? report->is_loss_infinite : isinf(meta->loss) != 0;
 }

@@ -24,8 +24,9 @@ struct sy_report {
     uint64_t step, tokens;
     uint64_t step_tokens; /* Per step, in its last report. */
     float loss;
-    int64_t boundary_ns; /* When it last reported or pushed. */
-    int64_t moved_ns;    /* When it last showed a further step or a newer version, or that it waits for a pull. */
+    bool is_loss_infinite; /* The newest was not finite. NaN means none, so learners send infinity for that too. */
+    int64_t boundary_ns;   /* When it last reported or pushed. */
+    int64_t moved_ns;      /* When it last showed a further step or a newer version, or that it waits for a pull. */
 
     double step_seconds;  /* Negative: unknown. */
     double speed_seconds; /* The same over `speed_steps` steps, which is steadier. */

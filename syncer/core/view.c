@@ -42,6 +42,7 @@ bool sy_core_member(const struct sy_core *core, uint32_t m, struct sy_member_vie
         .step = report->step,
         .tokens = core->claims.members[m].tokens,
         .loss = report->loss,
+        .is_loss_infinite = report->is_loss_infinite,
         .step_seconds = fmax(report->step_seconds, 0),
         .tokens_per_second = member->connected ? sy_reports_tokens_per_second(&core->reports, m) : 0,
         .heard_ns = member->heard_ns,

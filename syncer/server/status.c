@@ -104,6 +104,7 @@ static void add_learner(const struct sy_server *server, uint32_t member, const s
         .essential = (enum dl_origin)view->handover.essential,
         .lacks_state = view->connected && (view->lacks_state || is_only_stored),
         .is_paused = view->is_paused,
+        .is_loss_infinite = view->is_loss_infinite,
     };
     SET_TEXT(learner->uid, view->uid);
     SET_TEXT(learner->pool, view->pool);

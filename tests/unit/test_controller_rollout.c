@@ -187,8 +187,10 @@ static void test_a_template_that_cannot_train_costs_one_learner_at_most(void)
 /* Without a spare GPU, the trial has nobody beside it. */
 static void test_an_only_learner_returns_to_its_proven_template(void)
 {
-    static const char *const rows[][2] = {
-        {"crashes", "ImportError"}, {"diverges", "had a loss of"}, {"too-large", "exceed limits"}};
+    static const char *const rows[][2] = {{"crashes", "ImportError"},
+                                          {"diverges", "had a loss of"},
+                                          {"nan", "had a loss of inf"},
+                                          {"too-large", "exceed limits"}};
     for (size_t i = 0; i < DL_COUNT_OF(rows); i++) {
         begin(1, 1, BOTH("old"));
         edit_both(rows[i][0]);

@@ -225,6 +225,9 @@ static void describe_learner(const struct process *process, cJSON *row)
     op_tree_number(row, "pushesRefused", script->refused);
     op_tree_number(row, "loss", loss + (draw(41) - 20) / 100.0);
     op_tree_bool(row, "lacksState", !script->has_state && (count_holders(false) > 0 || scripts.stored_age != NONE));
+    if (runs(process, "nan")) {
+        op_tree_bool(row, "lossNotFinite", true);
+    }
     op_tree_bool(row, "paused", script->paused > 0);
 }
 

@@ -43,11 +43,14 @@ class LateLoss:
         self.host, self.arrived = None, None
 
     def number(self, loss):
-        """`loss` as a number, or the one that was given a step earlier; NaN when there is none."""
-        if not isinstance(loss, torch.Tensor):
-            return math.nan if loss is None else float(loss)
-        loss = local(loss.detach())
-        return self.later(loss) if loss.device.type == "cuda" else float(loss)
+        """`loss` as a number, or the one that was given a step earlier; NaN when there is none, and infinity for NaN."""
+        is_none = loss is None
+        if isinstance(loss, torch.Tensor):
+            loss = local(loss.detach())
+            if loss.device.type == "cuda":
+                is_none, loss = self.host is None, self.later(loss)
+        number = math.nan if is_none else float(loss)
+        return math.inf if math.isnan(number) and not is_none else number
 
     def later(self, loss):
         """Begins to read a loss on an accelerator, and returns the one before."""

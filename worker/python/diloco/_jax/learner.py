@@ -286,7 +286,8 @@ class Learner(BaseLearner, JaxMember):
             if self._state.has_schedule and not self._is_paced and not self._checks.is_early:
                 self._judge.hidden_schedule(self.info.learners)
             self._report(tokens, rate, Source.JOB if self._is_paced else Source.STEPS)
-        self._advance(tokens, functools.partial(self._step, tokens, math.nan if number is None else number, used, 1.0))
+        number = math.nan if number is None else math.inf if math.isnan(number) else number
+        self._advance(tokens, functools.partial(self._step, tokens, number, used, 1.0))
         if self._is_finishing:
             super().finish()
         self._raise_if_lost()
