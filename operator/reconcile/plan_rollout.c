@@ -129,7 +129,7 @@ static void judge_updated(struct op_planner *planner, const struct op_slot *slot
     } else if (is_unplaced(planner, slot)) {
         survey->pools[slot->life.pool].unplaced = slot;
     } else {
-        wait_for(planner, slot, slot->join.absent_restarts > 0 ? OP_ROLLOUT_NOT_TRAINING : OP_ROLLOUT_STARTING);
+        wait_for(planner, slot, OP_ROLLOUT_STARTING);
     }
 }
 

@@ -145,16 +145,17 @@ struct bad_template {
 static void check_halt(const struct bad_template *bad, int replicas, bool reverts)
 {
     unsigned failures = CU_get_number_of_failures();
+    const char *reason = is_kind(bad->image, "hangs") ? "NotJoined" : "RolloutHalted"; /* It may be loading. */
     begin(replicas, 4, BOTH("old"));
     edit_both(bad->image);
-    WITHIN(2000, has_condition("Degraded", "RolloutHalted", bad->why));
+    WITHIN(2000, has_condition("Degraded", reason, bad->why));
     pass(10);
     restart_operator();
     pass(UNIT_SEEDS(2100, 700)); /* Beyond the limit for joining, and a retry of those given up. */
     int left = DL_MAX(replicas - 1, 1), kept = bad->keeps_trial ? left : replicas;
     WITHIN(1500, count_with("old") == kept && learners_status("outdated") == kept);
     CU_ASSERT(weakest == left && count_with(bad->image) == 0 && scripts.fresh_starts == 1);
-    CU_ASSERT(has_condition("Degraded", "RolloutHalted", bad->why));
+    CU_ASSERT(has_condition("Degraded", reason, bad->why));
     preempt_all();
     pass(5);
     WITHIN(200, count_with("old") == kept);
@@ -173,7 +174,7 @@ static void test_a_template_that_cannot_train_costs_one_learner_at_most(void)
 {
     static const struct bad_template rows[] = {
         {"crashes", "ImportError", false},      {"crashes-later", "ImportError", false},
-        {"missing", "ImagePullBackOff", false}, {"hangs", "does not join", true},
+        {"missing", "ImagePullBackOff", false}, {"hangs", "without joining", true},
         {"exits", "does not join", false},      {"diverges", "rejected the outer gradients of learner", false},
         {"other-model", "exit code 3", false},  {"invalid", "Pod demo-learner-", false},
         {"high-loss", "had a loss of", false}};
