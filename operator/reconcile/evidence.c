@@ -10,6 +10,7 @@
 #define REFUSED_SHARE 0.25
 #define REFUSED_MIN 4u
 #define SAMPLES_MIN 8u
+#define SAMPLES_MAX 48u  /* Evidence that is still mixed by then is not gross. */
 #define REPEAT_STEPS 100 /* The syncers repeat the last loss of a script that reports it only now and then. */
 #define FAR_SHARE 0.5
 #define LOSS_NOISE 0.05 /* Near a loss of zero, a ratio says little. */
@@ -83,7 +84,8 @@ static enum op_verdict judge_loss(const struct op_evidence *evidence, const stru
     if (count == OP_EVIDENCE_LOSSES && 4 * high >= 3 * count) {
         return OP_VERDICT_HIGH_LOSS;
     }
-    return count >= SAMPLES_MIN && 4 * high <= count ? OP_VERDICT_GOOD : OP_VERDICT_OPEN;
+    bool is_in_line = count >= SAMPLES_MIN && 4 * high <= count;
+    return is_in_line || evidence->samples >= SAMPLES_MAX ? OP_VERDICT_GOOD : OP_VERDICT_OPEN;
 }
 
 enum op_verdict op_evidence_judge(const struct op_evidence *evidence, const struct op_baseline *baseline,

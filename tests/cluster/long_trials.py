@@ -1,6 +1,5 @@
 """On three tasks at default settings, a rollout halts at a learning rate 100 times too high, and not at a comment."""
 import os
-import shutil
 import sys
 
 sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
@@ -44,9 +43,9 @@ while True:
 def only_a_bad_rate_halts():
     stock_image.make(IMAGE)
     package = STATE / "trials"
-    shutil.unpack_archive(trainer.build_wheel(package), package, "zip")
+    kube.run(kube.ROOT / "images/stage_package.sh", kube.ROOT / "build/release/lib/libdiloco.so", package)
     with (Release.serving("trials"), Namespace("trials", text=False) as namespace,
-          trainer.volume(namespace, "package", package)):
+          trainer.volume(namespace, "package", package / "python")):
         def edit(rate):
             for task in TASKS:
                 apply(namespace, task, "", 1, command=["python3", "-c", f"TASK, RATE = {task!r}, {rate}{SCRIPT}"])

@@ -3,6 +3,7 @@
 
 #include "common/hash/rng.h"
 #include "common/mem.h"
+#include "common/status/status.h"
 #include "operator/reconcile/evidence.h"
 #include "tests/unit/unit.h"
 
@@ -79,6 +80,7 @@ static void test_noise_fails_no_good_learner(void)
     for (enum task task = 0; task < TASKS; task++) {
         CU_ASSERT_EQUAL(count_verdicts(task, 0, OP_VERDICT_GOOD), RUNS);
         CU_ASSERT(100 * count_verdicts(task, 0.2, OP_VERDICT_GOOD) >= 99 * RUNS);
+        CU_ASSERT_EQUAL(count_verdicts(task, 0.5, OP_VERDICT_OPEN), 0);
         CU_ASSERT_EQUAL(count_verdicts(task, -0.9, OP_VERDICT_GOOD), RUNS);
     }
 }
@@ -116,6 +118,31 @@ static void test_pushes_and_steps_are_both_needed(void)
     }
 }
 
-UNIT_MAIN("evidence", {"noise fails no good learner", test_noise_fails_no_good_learner},
+static void test_a_relay_passes_on_the_evidence(void)
+{
+    static const char home[] =
+        "{\"phase\":\"Training\",\"fragments\":[{\"fragment\":0}],\"learners\":[{\"learner\":1,\"uid\":\"u\","
+        "\"state\":\"connected\",\"step\":2,\"pushesMerged\":3,\"pushesRefused\":4,\"loss\":5,\"behind\":6,"
+        "\"tokensPerSecond\":7,\"lossNotFinite\":true,\"lacksState\":true,\"paused\":true}]}";
+    struct dl_job_status relay = {0}, site = {0};
+    struct dl_json_out out;
+    struct dl_err err;
+    CU_ASSERT_EQUAL_FATAL(dl_status_parse(home, strlen(home), &relay, &err), DL_OK);
+    dl_json_out_init(&out);
+    dl_json_object_begin(&out, NULL);
+    dl_status_put(&relay, &out);
+    dl_json_object_end(&out);
+    DL_AUTO_FREE char *text = dl_json_finish(&out);
+    CU_ASSERT_FATAL(dl_status_parse(text, strlen(text), &site, &err) == DL_OK && site.learner_count == 1);
+    const struct dl_learner_status *it = site.learners;
+    CU_ASSERT(site.fragment_count == 1 && it->learner == 1 && it->uid[0] == 'u' && it->link == DL_LINK_CONNECTED);
+    CU_ASSERT(it->step == 2 && it->pushes_merged == 3 && it->pushes_refused == 4 && it->loss == 5 && it->behind == 6);
+    CU_ASSERT(it->tokens_per_second == 7 && it->is_loss_infinite && it->lacks_state && it->is_paused);
+    dl_status_release(&relay);
+    dl_status_release(&site);
+}
+
+UNIT_MAIN("evidence", {"a relay passes on the evidence", test_a_relay_passes_on_the_evidence},
+          {"noise fails no good learner", test_noise_fails_no_good_learner},
           {"a far higher loss fails", test_a_far_higher_loss_fails},
           {"pushes and steps are both needed", test_pushes_and_steps_are_both_needed})
