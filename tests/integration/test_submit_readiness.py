@@ -126,7 +126,7 @@ def test_storage_quota_and_nodes_are_checked(build):
         me.write({"job.yaml": JOB})
         offer(server, {NODES: node("16Gi"), QUOTAS: quota("requests.storage", "1Ti")})
         done = me.call("check", "--cluster", "job.yaml", "--parameters", "7B")
-        check("the job needs 13" in done.stderr and "GiB of memory" in done.stderr and "by itself" in done.stdout, done)
+        check("the job needs 14" in done.stderr and "GiB of memory" in done.stderr and "by itself" in done.stdout, done)
         offer(server, {CLASSES: GP2})
         done = me.call("submit", "job.yaml", "--", "python3", "train.py")
         check(done.returncode == 2 and "no default storage class" in done.stderr, done)
