@@ -234,6 +234,20 @@ def test_rank_0_sends_an_update_once_to_its_replicas(build):
     check(0.9 < sum(sent) / len(update) < 2, f"{sum(sent)} bytes for an update of {len(update)}")
 
 
+def test_rank_0_serves_its_ranks_at_once(build):
+    use_library(build)
+    shape, size = (4, 4096), 4 * 4096
+    shares = [strips.Share([(0, 0, size)], [shape], [shards.Box((rank, 0), (1, 4096))], [True]) for rank in range(4)]
+    wire, calls = Wire(0, 4, None), []
+    wire.send = wire.receive = lambda _tensor, rank, _tag: calls.append(rank)
+    wire.wait = lambda _: calls.append("wait")
+    leader = relay.Leader(wire, shares, [[rank] for rank in range(4)])
+    message, fragment = torch.zeros(size, dtype=torch.uint8), torch.zeros(4 * size, dtype=torch.uint8)
+    leader.gather(0, message, fragment, False)
+    leader.scatter(0, message, fragment)
+    check(calls == 2 * [1, 2, 3, "wait", "wait", "wait"], calls)
+
+
 def test_what_depends_on_a_parameter_follows_its_update(build):
     """The 16-bit parameter of a master, its precomputed float8 scale, and FSDP2's whole tensors."""
     use_library(build)
@@ -254,4 +268,4 @@ if __name__ == "__main__":
     main([test_tensor_codecs_give_the_bits_of_the_library, test_only_the_edges_of_a_shard_are_loose,
           test_any_sharding_gives_the_bits_of_whole_tensors,
           test_any_sharding_orthogonalizes_and_rebases_on_the_original, test_rank_0_sends_an_update_once_to_its_replicas,
-          test_what_depends_on_a_parameter_follows_its_update])
+          test_what_depends_on_a_parameter_follows_its_update, test_rank_0_serves_its_ranks_at_once])

@@ -59,6 +59,18 @@ def test_faults_and_bad_arguments_are_reported(build):
             check(text in job.log(f"row{row}"), job.log(f"row{row}"))
 
 
+def test_the_memory_check_counts_syncers(build):
+    def in_flight(syncers):
+        exchange = mock.Mock(on_device=False, tensors=[mock.Mock(tensor=torch.empty(2400))])
+        exchange.holdings.boxes = [[]]
+        with mock.patch.dict("os.environ", DILOCO_ENDPOINTS=",".join(["ws://127.0.0.1:1"] * syncers)), \
+                mock.patch.object(memory, "host_memory_left"):
+            return memory._demands(exchange, mock.Mock(rank=0, is_leader=True))[0].in_flight
+
+    for syncers in (1, 2, 12):
+        check(abs(in_flight(syncers) - (12 + 8 * syncers) * 100) <= 1, f"{syncers}: {in_flight(syncers)}")
+
+
 def test_a_learner_that_does_not_fit_is_told(build):
     def attempts():
         model = shard(torch.nn.Linear(500, 500, bias=False))  # Each of the two ranks holds 0.5 MB.
@@ -82,4 +94,5 @@ def test_a_learner_that_does_not_fit_is_told(build):
 
 if __name__ == "__main__":
     main([test_the_command_passes, test_faults_and_bad_arguments_are_reported,
-          test_a_learner_that_does_not_fit_is_told])
+          test_a_learner_that_does_not_fit_is_told,
+          test_the_memory_check_counts_syncers])

@@ -5,6 +5,7 @@ so it is an error if that does not fit. What is in flight depends on the link, s
 from __future__ import annotations
 
 import dataclasses
+import os
 import pathlib
 import socket
 
@@ -16,6 +17,7 @@ from .shard_exchange import ShardExchange
 
 FRAGMENTS_DEFAULT = 24
 FRAGMENTS_IN_FLIGHT = 5  # As float32: snapshots, pushes and updates, at their peak.
+FRAGMENTS_PER_SYNCER = 2  # Each further syncer sends a joiner's rank 0 so many more at once.
 HOST_REMEDY = "raise the learner's memory limit, or spread it over more hosts"
 DEVICE_REMEDY = "set DILOCO_BASE_COPY=host, or raise sync.fragments"
 
@@ -59,13 +61,15 @@ def host_memory_left() -> int:
 
 
 def _demands(exchange: ShardExchange, ranks: Ranks) -> list[Demand]:
-    share = FRAGMENTS_IN_FLIGHT / job.manifest_settings().get("sync.fragments", FRAGMENTS_DEFAULT)
+    fragments = job.manifest_settings().get("sync.fragments", FRAGMENTS_DEFAULT)
+    share = FRAGMENTS_IN_FLIGHT / fragments
+    arriving = min(FRAGMENTS_PER_SYNCER * os.environ.get("DILOCO_ENDPOINTS", "").count(",") / fragments, 1)
     shard = 4 * sum(box.count for box in exchange.holdings.boxes[ranks.rank])
     relayed = 4 * sum(entry.tensor.numel() for entry in exchange.tensors) if ranks.is_leader else 0
     host, cgroup, device = socket.gethostname(), pathlib.Path("/proc/self/cgroup"), exchange.device.device
     on_device = shard if exchange.on_device and device.type != "cpu" else 0
     demands = [Demand(f"host {host}", cgroup.read_text() if cgroup.exists() else "", host_memory_left(),
-                      shard - on_device, int(share * (shard + relayed)), HOST_REMEDY)]
+                      shard - on_device, int(share * (shard + relayed) + arriving * relayed), HOST_REMEDY)]
     if device.type == "cuda":
         cached = torch.cuda.memory_reserved(device) - torch.cuda.memory_allocated(device)
         demands.append(Demand(f"{device} of rank {ranks.rank}", "", torch.cuda.mem_get_info(device)[0] + cached,
