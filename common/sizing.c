@@ -41,6 +41,30 @@
 #define TLS_SECONDS_PER_BYTE 2e-9                  /* Measured on a 2 GHz Xeon. */
 #define THREADS_PARAMETERS_MIN (UINT64_C(1) << 22) /* A smaller model crosses one thread in 30 ms. */
 
+#define PARAMETERS_PER_STEP_SECOND 1e10
+#define SHARD_FRAGMENTS_MAX 6 /* Each fragment stalls every learner, which soon costs more than another shard. */
+
+uint32_t dl_sizing_pool_learners(const struct dl_spec *spec)
+{
+    uint32_t reach = 0;
+    for (uint32_t i = 0; i < spec->learners.pool_count; i++) {
+        const struct dl_pool_spec *pool = &spec->learners.pools[i];
+        reach += DL_MAX(pool->replicas, pool->scavenge.enabled ? pool->scavenge.max : 0u);
+        reach += pool->fallback.max > 0; /* A returning learner joins before its substitute leaves. */
+    }
+    return DL_MAX(DL_MIN(reach, spec->learners.max), 1u);
+}
+
+uint32_t dl_sizing_fleet(const struct dl_spec *spec)
+{
+    return spec->learners.has_max ? spec->learners.max : dl_sizing_pool_learners(spec);
+}
+
+double dl_sizing_step_seconds(uint64_t parameters)
+{
+    return fmax((double)parameters / PARAMETERS_PER_STEP_SECOND, 1);
+}
+
 static uint64_t with_headroom(uint64_t bytes, uint64_t percent)
 {
     return bytes + bytes / 100 * percent;
@@ -182,10 +206,9 @@ static uint64_t relay_cache_bytes(uint64_t parameters)
 
 struct dl_traffic dl_sizing_traffic(const struct dl_spec *spec, uint64_t parameters, double step_seconds)
 {
-    const struct dl_exchange exchange = dl_expected_exchange(spec);
+    const struct dl_exchange exchange = dl_exchange_at(spec, spec->sync.interval);
     uint32_t shards = DL_MAX(spec->syncer.shards, 1u);
-    struct dl_traffic traffic = {.interval = exchange.interval,
-                                 .up = encoded_model_bytes(exchange.up, parameters),
+    struct dl_traffic traffic = {.up = encoded_model_bytes(exchange.up, parameters),
                                  .down = encoded_model_bytes(exchange.down, parameters),
                                  .relay_cache = relay_cache_bytes(parameters),
                                  .learner_threads = dl_sizing_learner_threads(parameters, shards, UINT32_MAX)};
@@ -195,7 +218,7 @@ struct dl_traffic dl_sizing_traffic(const struct dl_spec *spec, uint64_t paramet
         traffic.learner_cores =
             (double)(traffic.up + traffic.down) * TLS_SECONDS_PER_BYTE / (exchange.interval * step_seconds);
         traffic.learner_load = traffic.learner_cores * fmin(share * shards_of_thread, 1);
-        traffic.shard_load = traffic.learner_cores * share * DL_MAX(spec->learners.replicas, 1u);
+        traffic.shard_load = traffic.learner_cores * share * dl_sizing_fleet(spec);
     }
     return traffic;
 }
@@ -211,22 +234,40 @@ uint64_t dl_sizing_relay(const struct dl_spec *spec, struct dl_relay_load load, 
 
 bool dl_sizing_fits(const struct dl_spec *spec, uint64_t parameters, const struct dl_shard_limits *limits)
 {
-    const struct dl_sizing needs = dl_sizing_of(spec, parameters, spec->learners.replicas);
-    return needs.memory_request <= limits->memory && needs.volume_request <= limits->volume &&
+    const struct dl_sizing needs =
+        dl_sizing_of(spec, parameters, DL_MAX(dl_sizing_fleet(spec), spec->learners.replicas));
+    return needs.memory_request - (limits->omits_mirrors ? needs.memory_mirrors : 0) <= limits->memory &&
+           needs.volume_request <= limits->volume &&
            dl_sizing_traffic(spec, parameters, limits->step_seconds).shard_load <= DL_SIZING_LOAD_MAX;
 }
 
-bool dl_sizing_choose_shards(struct dl_spec *spec, uint64_t parameters, const struct dl_shard_limits *limits)
+static bool find_shards(struct dl_spec *trial, uint32_t own, uint64_t parameters, const struct dl_shard_limits *limits)
 {
-    struct dl_spec trial = *spec;
-    uint32_t own = DL_MAX(spec->sync.fragments, 1u), most = limits->keeps_fragments ? own : DL_SPEC_FRAGMENTS_MAX;
-    for (trial.syncer.shards = 1; trial.syncer.shards <= DL_SPEC_SHARDS_MAX; trial.syncer.shards++) {
-        for (trial.sync.fragments = own; trial.sync.fragments <= most; trial.sync.fragments += own) {
-            if (dl_sizing_fits(&trial, parameters, limits)) {
-                *spec = trial;
+    for (trial->syncer.shards = 1; trial->syncer.shards <= DL_SPEC_SHARDS_MAX; trial->syncer.shards++) {
+        uint32_t most = trial->syncer.shards < DL_SPEC_SHARDS_MAX ? SHARD_FRAGMENTS_MAX * trial->syncer.shards
+                                                                  : DL_SPEC_FRAGMENTS_MAX;
+        most = limits->keeps_fragments ? own : DL_MAX(most, own);
+        for (trial->sync.fragments = own; trial->sync.fragments <= most; trial->sync.fragments += own) {
+            if (dl_sizing_fits(trial, parameters, limits)) {
                 return true;
             }
         }
     }
     return false;
+}
+
+bool dl_sizing_choose_shards(struct dl_spec *spec, uint64_t parameters, const struct dl_shard_limits *limits)
+{
+    struct dl_spec trial = *spec;
+    trial.learners.has_max = true;
+    trial.learners.max = dl_sizing_fleet(spec);
+    while (!find_shards(&trial, DL_MAX(spec->sync.fragments, 1u), parameters, limits)) {
+        if (trial.learners.max == 0) {
+            return false;
+        }
+        trial.learners.max = trial.learners.max * 7 / 8;
+    }
+    spec->syncer.shards = trial.syncer.shards;
+    spec->sync.fragments = trial.sync.fragments;
+    return true;
 }

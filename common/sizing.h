@@ -9,7 +9,7 @@
 #include "common/spec/spec.h"
 
 /* Raise this with any change of the results. It keeps an upgraded operator from restarting syncers for them. */
-#define DL_SIZING_VERSION 5
+#define DL_SIZING_VERSION 6
 
 struct dl_sizing {             /* All in bytes, and for the shard with the most fragments. */
     uint64_t memory_least;     /* The model's arrays, and one open round. */
@@ -23,6 +23,13 @@ struct dl_sizing {             /* All in bytes, and for the shard with the most 
     uint64_t weights;          /* An export of the whole model. */
     uint64_t output_request;   /* Room to write it and the results, beside an earlier one. */
 };
+
+/* The most learners that the pools run at once, with scavenging and fallbacks. */
+uint32_t dl_sizing_pool_learners(const struct dl_spec *spec);
+/* The learners that a new job is sized for: learners.max if the manifest sets it, and otherwise those. */
+uint32_t dl_sizing_fleet(const struct dl_spec *spec);
+/* The step time that is assumed where none is known. */
+double dl_sizing_step_seconds(uint64_t parameters);
 
 /* `parameters` 0: the model is not known yet. `learners` 0: a request that does not depend on their number. */
 struct dl_sizing dl_sizing_of(const struct dl_spec *spec, uint64_t parameters, uint32_t learners);
@@ -40,7 +47,6 @@ uint64_t dl_sizing_reserve(const struct dl_spec *spec, uint64_t parameters, uint
 uint32_t dl_sizing_learner_threads(uint64_t parameters, uint32_t shards, uint32_t processors);
 
 struct dl_traffic {
-    uint32_t interval;
     uint64_t up, down;               /* Bytes of one learner in each interval, on a link that does not limit them. */
     uint64_t relay_cache;            /* Bytes that a site's relay keeps if it has room. */
     uint32_t learner_threads;        /* If it has a core for each. */
@@ -48,7 +54,7 @@ struct dl_traffic {
     double learner_load, shard_load; /* The share of the time that the busiest network thread spends on TLS. */
 };
 
-/* `step_seconds` 0: unknown, and the loads are 0. */
+/* For the largest fleet at sync.interval. A syncer takes a shorter interval only while it has room. */
 struct dl_traffic dl_sizing_traffic(const struct dl_spec *spec, uint64_t parameters, double step_seconds);
 
 #define DL_SIZING_RELAY_CACHE_SHARE                                                                                    \
@@ -64,10 +70,12 @@ struct dl_shard_limits {
     uint64_t memory, volume; /* Bytes. */
     double step_seconds;
     bool keeps_fragments; /* Their number is not open. */
+    bool omits_mirrors;   /* A syncer without room for them will do. */
 };
 
 /* Sets the fewest shards, and then the fewest fragments from the job's own upward, with which a syncer stays within the
- * limits and DL_SIZING_LOAD_MAX. False: no number does, and `spec` is unchanged. */
+ * limits and DL_SIZING_LOAD_MAX. If no number carries the largest fleet, it serves as much of that as it can.
+ * False: none holds the model, and `spec` is unchanged. */
 bool dl_sizing_choose_shards(struct dl_spec *spec, uint64_t parameters, const struct dl_shard_limits *limits);
 bool dl_sizing_fits(const struct dl_spec *spec, uint64_t parameters, const struct dl_shard_limits *limits);
 

@@ -175,16 +175,16 @@ spec:
             - rule: "self.learners.min <= (has(self.learners.replicas) ? self.learners.replicas : (has(self.learners.pools) && self.learners.pools.size() > 0 ? self.learners.pools.map(p, p.replicas).sum() : 1)) || (oldSelf.hasValue() && has(self.learners.replicas) && has(self.learners.pools) && has(oldSelf.value().learners.replicas) && self.learners.replicas == oldSelf.value().learners.replicas && (!has(oldSelf.value().learners.pools) || self.learners.pools != oldSelf.value().learners.pools) && self.learners.min <= (has(self.learners.pools) && self.learners.pools.size() > 0 ? self.learners.pools.map(p, p.replicas).sum() : 1))"
               message: "learners.min must not exceed learners.replicas"
               optionalOldSelf: true
-            - rule: "(has(self.learners.replicas) ? self.learners.replicas : (has(self.learners.pools) && self.learners.pools.size() > 0 ? self.learners.pools.map(p, p.replicas).sum() : 1)) <= self.learners.max || (oldSelf.hasValue() && has(self.learners.replicas) && has(self.learners.pools) && has(oldSelf.value().learners.replicas) && self.learners.replicas == oldSelf.value().learners.replicas && (!has(oldSelf.value().learners.pools) || self.learners.pools != oldSelf.value().learners.pools) && (has(self.learners.pools) && self.learners.pools.size() > 0 ? self.learners.pools.map(p, p.replicas).sum() : 1) <= self.learners.max)"
+            - rule: "(has(self.learners.replicas) ? self.learners.replicas : (has(self.learners.pools) && self.learners.pools.size() > 0 ? self.learners.pools.map(p, p.replicas).sum() : 1)) <= (has(self.learners.max) ? self.learners.max : 16) || (oldSelf.hasValue() && has(self.learners.replicas) && has(self.learners.pools) && has(oldSelf.value().learners.replicas) && self.learners.replicas == oldSelf.value().learners.replicas && (!has(oldSelf.value().learners.pools) || self.learners.pools != oldSelf.value().learners.pools) && (has(self.learners.pools) && self.learners.pools.size() > 0 ? self.learners.pools.map(p, p.replicas).sum() : 1) <= (has(self.learners.max) ? self.learners.max : 16))"
               message: "learners.replicas must not exceed learners.max"
               optionalOldSelf: true
             - rule: "!has(self.learners.pools) || self.learners.pools.all(p, p.minPodsPerLearner == 0 || (p.minPodsPerLearner <= p.podsPerLearner && (p.podsPerLearner - p.minPodsPerLearner) % p.podsPerLearnerStep == 0))"
               message: "minPodsPerLearner must be podsPerLearner or below it by a multiple of podsPerLearnerStep"
             - rule: "!has(self.learners.pools) || self.learners.pools.all(p, p.fallback.max == 0 || (has(p.fallback.pool) && self.learners.pools.exists(q, q.name == p.fallback.pool && q.fallback.max == 0)))"
               message: "with fallback.max, fallback.pool must name another pool that has no fallback itself"
-            - rule: "type(self.sync.quorum) != int || self.sync.quorum <= self.learners.max"
+            - rule: "type(self.sync.quorum) != int || self.sync.quorum <= (has(self.learners.max) ? self.learners.max : 16)"
               message: "sync.quorum must not exceed learners.max"
-            - rule: "type(self.sync.warmup.quorum) != int || self.sync.warmup.quorum <= self.learners.max"
+            - rule: "type(self.sync.warmup.quorum) != int || self.sync.warmup.quorum <= (has(self.learners.max) ? self.learners.max : 16)"
               message: "sync.warmup.quorum must not exceed learners.max"
             - rule: "(has(self.sync.overlap) ? self.sync.overlap : 2) < (has(self.sync.interval) ? self.sync.interval : 24)"
               message: "sync.overlap must be below sync.interval"
@@ -713,13 +713,13 @@ spec:
                     - rule: "self == oldSelf"
                       message: "fixed once the job exists; make a new job instead"
                   interval:
-                    description: "Training steps between two exchanges of the same fragment. Omitted: 24, fewer with many learners at one site, or as slow links require."
+                    description: "Training steps between two exchanges of the same fragment. Omitted: 24, fewer with many learners in one zone, or as slow links require."
                     type: integer
                     format: int64
                     minimum: 1
                     maximum: 1048576
                   trafficBudget:
-                    description: "Gigabytes an hour that pushes and updates of other sites may take. The interval is lengthened to stay within it, even beyond sync.interval; 0: no limit."
+                    description: "Gigabytes an hour of pushes and updates between zones or sites. The interval is lengthened to stay within it, even beyond sync.interval; 0: no limit."
                     type: number
                     format: double
                     minimum: 0
@@ -1198,12 +1198,11 @@ spec:
                     maximum: 1024
                     default: 1
                   max:
-                    description: "Maximum number of learners."
+                    description: "Maximum number of learners. If it is set, a new job's syncers are sized for that many."
                     type: integer
                     format: int64
                     minimum: 1
                     maximum: 1024
-                    default: 16
                   replicas:
                     description: "Desired number of learners. Omitted: the sum over the pools, or 1."
                     type: integer

@@ -28,6 +28,7 @@
 /* A field that decides the merge rule cannot be added or changed. It may be removed: the syncers have recorded it. */
 #define KEPT(name)                                                                                                     \
     "!has(self.sync." name ") || (has(oldSelf.sync." name ") && self.sync." name " == oldSelf.sync." name ")"
+#define MOST "(has(self.learners.max) ? self.learners.max : 16)"
 #define SHARDS "(has(self.syncer.shards) ? self.syncer.shards : 1)"
 /* The operator names what it has chosen in the status, and then adds that to the spec. `kubectl replace` removes it. */
 #define CHOSEN(name, otherwise)                                                                                        \
@@ -70,7 +71,7 @@ const struct dl_rule dl_spec_rules[] = {
     {"spec.training", "self.unit == 'tokens' || !has(self.data.paths) || self.data.paths.size() == 0", TOKENS_ONLY},
     {"spec", "self.learners.min <= " REPLICAS " || (" FOLLOWS_POOLS " && self.learners.min <= " POOL_SUM ")",
      "learners.min must not exceed learners.replicas"},
-    {"spec", REPLICAS " <= self.learners.max || (" FOLLOWS_POOLS " && " POOL_SUM " <= self.learners.max)",
+    {"spec", REPLICAS " <= " MOST " || (" FOLLOWS_POOLS " && " POOL_SUM " <= " MOST ")",
      "learners.replicas must not exceed learners.max"},
     {"spec",
      "!has(self.learners.pools) || self.learners.pools.all(p, p.minPodsPerLearner == 0 || "
@@ -81,9 +82,8 @@ const struct dl_rule dl_spec_rules[] = {
      "!has(self.learners.pools) || self.learners.pools.all(p, p.fallback.max == 0 || (has(p.fallback.pool) && "
      "self.learners.pools.exists(q, q.name == p.fallback.pool && q.fallback.max == 0)))",
      POOL_FALLBACK},
-    {"spec", "type(self.sync.quorum) != int || self.sync.quorum <= self.learners.max",
-     "sync.quorum must not exceed learners.max"},
-    {"spec", "type(self.sync.warmup.quorum) != int || self.sync.warmup.quorum <= self.learners.max",
+    {"spec", "type(self.sync.quorum) != int || self.sync.quorum <= " MOST, "sync.quorum must not exceed learners.max"},
+    {"spec", "type(self.sync.warmup.quorum) != int || self.sync.warmup.quorum <= " MOST,
      "sync.warmup.quorum must not exceed learners.max"},
     {"spec", SYNC("overlap", "2") " < " SYNC("interval", "24"), "sync.overlap must be below sync.interval"},
     {"spec",

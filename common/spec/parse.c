@@ -379,6 +379,7 @@ enum dl_rc dl_spec_read(const struct dl_node *root, const char *origin, const st
         struct dl_spec_warnings ignored = {.count = 0};
         warnings = warnings != NULL ? warnings : &ignored;
         warnings->count = 0;
+        r.spec->learners.has_max = was_seen(&r, "learners.max");
         const struct dl_node *rule =
             dl_node_get(dl_node_get(dl_node_get(root, "metadata"), "annotations"), DL_RULE_ANNOTATION);
         rc = dl_rule_resolve(r.spec, rule != NULL && rule->kind == DL_NODE_SCALAR ? rule->text : NULL, how->before,

@@ -124,11 +124,11 @@ static void put_rules(struct dl_buf *out, unsigned depth, const char *at, bool f
 
 /* --- one field -------------------------------------------------------------------------------------------------- */
 
-/* The operator derives these from the pools or from the model, so their absence must survive. */
+/* The operator sizes a job by its pools and its model if these are omitted, so their absence must survive. */
 static bool is_left_to_operator(const struct dl_field *field)
 {
     return strcmp(field->path, "learners.replicas") == 0 || strcmp(field->path, "syncer.shards") == 0 ||
-           strcmp(field->path, "syncer.storage.size") == 0;
+           strcmp(field->path, "syncer.storage.size") == 0 || strcmp(field->path, "learners.max") == 0;
 }
 
 static void put_bounds(struct dl_buf *out, unsigned depth, const struct dl_field *field)

@@ -134,7 +134,7 @@ struct dl_sync_spec {
     } warmup;
     struct dl_count_or_percent quorum; /* K; percent: of learners.replicas. */
     enum dl_trust trust;
-    double traffic_budget; /* Gigabytes an hour to and from other sites; 0: none. */
+    double traffic_budget; /* Gigabytes an hour to and from other zones and sites; 0: none. */
     struct {
         enum dl_grace_mode mode;
         double margin;      /* gamma */
@@ -215,6 +215,7 @@ enum dl_update_strategy { DL_UPDATE_AUTO, DL_UPDATE_ROLLING, DL_UPDATE_ON_DELETE
 
 struct dl_learners_spec {
     uint32_t min, max, replicas;
+    bool has_max; /* The manifest sets `max`. */
     enum dl_update_strategy update_strategy;
     uint32_t after_training_seconds;
     uint32_t pool_count; /* At least 1: without pools in the manifest, one named "default". */
@@ -241,6 +242,11 @@ struct dl_expose_spec { /* How learners outside the cluster reach the syncers. *
 struct dl_evaluator_spec {       /* A user's evaluator on a cluster. Both members are owned by the spec. */
     struct dl_path_list command; /* Empty: there is none. */
     char *resources_json;        /* May be NULL. */
+};
+
+struct dl_zone { /* Where a job's pods prefer to run. No field of the manifest: the operator sets it. */
+    bool is_preferred;
+    char name[DL_SPEC_NAME_MAX]; /* Empty: wherever its other pods are. */
 };
 
 struct dl_spec {
@@ -272,6 +278,7 @@ struct dl_spec {
     } bucket;
     struct dl_learners_spec learners;
     struct dl_evaluator_spec evaluator;
+    struct dl_zone zone;
 };
 
 /* Something valid that will probably disappoint; `text` says what, why, and which number would do. */

@@ -177,13 +177,11 @@ const struct dl_field dl_spec_fields[] = {
     ENUM("sync.layout", sync.layout, layouts, "balanced", FROZEN,
          "How tensors are assigned to fragments. Omitted: tensor for a small model, else balanced."),
     U32("sync.interval", sync.interval, "24", 1, 1 << 20, 0,
-        "Training steps between two exchanges of the same fragment. Omitted: 24, fewer with many learners at one site, "
-        "or as slow "
-        "links require."),
+        "Training steps between two exchanges of the same fragment. Omitted: 24, fewer with many learners in one zone, "
+        "or as slow links require."),
     F64("sync.trafficBudget", sync.traffic_budget, "0", 0, 1e9, PLAIN | DL_FIELD_ADDED,
-        "Gigabytes an hour that pushes and updates of other sites may take. The interval is lengthened to stay within "
-        "it, "
-        "even beyond sync.interval; 0: no limit."),
+        "Gigabytes an hour of pushes and updates between zones or sites. The interval is lengthened to stay within "
+        "it, even beyond sync.interval; 0: no limit."),
     U32("sync.overlap", sync.overlap, "2", 0, 1 << 20, FROZEN,
         "Training steps that an exchange may take before its result is due. Omitted: 2 plus the measured delay."),
     I64("sync.warmup.steps", sync.warmup.steps, "-1", DL_WARMUP_BY_LENGTH, 1 << 24, FROZEN,
@@ -317,7 +315,8 @@ const struct dl_field dl_spec_fields[] = {
 
     U32("learners.min", learners.min, "1", 0, DL_SPEC_LEARNERS_MAX, 0,
         "The job is reported as degraded when fewer learners are connected."),
-    U32("learners.max", learners.max, "16", 1, DL_SPEC_LEARNERS_MAX, 0, "Maximum number of learners."),
+    U32("learners.max", learners.max, "16", 1, DL_SPEC_LEARNERS_MAX, 0,
+        "Maximum number of learners. If it is set, a new job's syncers are sized for that many."),
     U32("learners.replicas", learners.replicas, "1", 0, DL_SPEC_LEARNERS_MAX, 0,
         "Desired number of learners. Omitted: the sum over the pools, or 1."),
     ENUM("learners.updateStrategy", learners.update_strategy, updates, "Auto", DL_FIELD_ADDED,

@@ -243,6 +243,7 @@ const struct dl_record_field dl_site_record = DL_TABLE(
     DL_VALUE("bytesIn", bytes_in, SUM),
     DL_VALUE("bytesOut", bytes_out, SUM),
     DL_VALUE("bytesPerHour", bytes_per_hour, SUM),
+    DL_VALUE("billedBytesPerHour", billed_bytes_per_hour, SUM),
     DL_VALUE("copies", copies, LARGEST),
     DL_VALUE("tokensMerged", tokens_merged, MEAN),
     DL_VALUE("tokensLost", tokens_lost, MEAN),

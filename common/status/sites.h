@@ -13,8 +13,9 @@ struct dl_site {
     bool is_remote;
     double up_bytes_per_second, down_bytes_per_second, rtt_seconds; /* Its slowest link; 0: not measured. */
     uint64_t bytes_in, bytes_out;                                   /* From and to the site. */
-    double bytes_per_hour; /* Both directions, over the last 10 to 20 minutes. */
-    double copies;         /* How often each push or update crosses its link; 0: not measured. */
+    double bytes_per_hour;        /* Both directions, over the last 10 to 20 minutes. */
+    double billed_bytes_per_hour; /* The part of that which crosses zones or sites. */
+    double copies;                /* How often each push or update crosses its link; 0: not measured. */
     double tokens_merged, tokens_lost;
     uint32_t shards; /* How many shards dl_sites_combine has added. */
 };

@@ -133,7 +133,8 @@ static void decide(struct turn *t, const struct op_stored_shape *need, struct dl
     job->record.job.fragments = spec->sync.fragments != fragments ? spec->sync.fragments : 0;
     bool outgrows = job->set.observed != NULL && sizing->omits_volume &&
                     op_autosize_volume_bytes(caps, spec, need->parameters) > smallest_volume(t);
-    if (owns && (changes_shape(job) || outgrows || need->shards != 0)) {
+    bool moves = owns && may_be_replaced(job) && op_sizing_choose_zone(t); /* A volume cannot leave its zone. */
+    if (owns && (changes_shape(job) || moves || outgrows || need->shards != 0)) {
         job->record.job.setup = (struct op_setup){.stage = OP_SETUP_REPLACING, .parameters = need->parameters};
     } else {
         finish(t, need->parameters);

@@ -2,6 +2,7 @@
 #include "operator/controller/sizing.h"
 
 #include <inttypes.h>
+#include <string.h>
 
 #include "common/mem.h"
 #include "operator/controller/life.h"
@@ -74,6 +75,37 @@ static bool update_relay(struct turn *t, uint64_t reported)
     return grows;
 }
 
+static const char *zone_of(const struct turn *t, uint32_t index, enum op_kind kind)
+{
+    const struct op_pod *pod = &t->bucket->pods[index]->pod;
+    const struct op_node *node = pod->kind == kind ? op_map_get(&t->c->cache->nodes, pod->node) : NULL;
+    return node != NULL ? node->zone : "";
+}
+
+static uint32_t count_in_zone(const struct turn *t, enum op_kind kind, const char *zone)
+{
+    uint32_t count = 0;
+    for (uint32_t i = 0; zone[0] != 0 && i < t->bucket->count; i++) {
+        count += strcmp(zone_of(t, i, kind), zone) == 0;
+    }
+    return count;
+}
+
+bool op_sizing_choose_zone(struct turn *t)
+{
+    struct dl_zone *zone = &t->job->sizing->autosize.zone;
+    uint32_t most = 0;
+    for (uint32_t i = 0; zone->is_preferred && t->bucket != NULL && i < t->bucket->count; i++) {
+        const char *name = zone_of(t, i, OP_LEARNER);
+        uint32_t count = strcmp(name, zone->name) != 0 || most == 0 ? count_in_zone(t, OP_LEARNER, name) : 0;
+        if (count > most) {
+            most = count;
+            snprintf(zone->name, sizeof zone->name, "%s", name);
+        }
+    }
+    return most > 0 && count_in_zone(t, OP_SYNCER, zone->name) < op_turn_count_syncers(t);
+}
+
 void op_sizing_grow(struct turn *t, uint64_t parameters)
 {
     struct op_job *job = t->job;
@@ -144,6 +176,10 @@ void op_sizing_save(const struct op_job *job, struct dl_json_out *out)
     const struct op_autosize *autosize = &job->sizing->autosize;
     dl_json_put_bool(out, "sizing", autosize->is_enabled);
     dl_json_put_u64(out, "sizedFor", autosize->parameters);
+    dl_json_put_u64(out, "sizedLearners", autosize->learners);
+    if (autosize->zone.is_preferred) {
+        dl_json_put_text(out, "zone", autosize->zone.name);
+    }
     dl_json_put_u64(out, "volumeGi", autosize->volume_gib);
     dl_json_put_u64(out, "outputGi", autosize->output_gib);
     if (job->guest != NULL) {
@@ -159,6 +195,9 @@ void op_sizing_restore(const struct op_controller *c, struct op_job *job, const 
     struct op_autosize *autosize = &job->sizing->autosize;
     job->sizing->is_inherited = job->life->has_phase && dl_json_member(saved, "memoryMi") == NULL;
     autosize->parameters = dl_json_u64(saved, "sizedFor", 0);
+    autosize->learners = dl_json_u32(saved, "sizedLearners", 0);
+    autosize->zone.is_preferred = !job->life->has_phase || dl_json_member(saved, "zone") != NULL;
+    snprintf(autosize->zone.name, sizeof autosize->zone.name, "%s", dl_json_text(saved, "zone", ""));
     autosize->relay_pods = DL_MIN(dl_json_u32(saved, "relayPods", !job->life->has_phase), (uint32_t)DL_SPEC_SHARDS_MAX);
     autosize->memory_mib = dl_json_u64(saved, "memoryMi", 0);
     autosize->volume_gib = dl_json_u64(saved, "volumeGi", 0);

@@ -14,6 +14,7 @@
 #define OP_LABEL_COMPONENT "app.kubernetes.io/component"
 #define OP_LABEL_PART_OF "app.kubernetes.io/part-of"
 #define OP_LABEL_MANAGED_BY "app.kubernetes.io/managed-by"
+#define OP_LABEL_ZONE "topology.kubernetes.io/zone"
 #define OP_LABEL_JOB "diloco.dev/job"
 #define OP_LABEL_JOB_UID "diloco.dev/job-uid"
 #define OP_LABEL_ROLE "diloco.dev/role"

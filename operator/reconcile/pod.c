@@ -493,6 +493,7 @@ bool op_node_read(const cJSON *object, struct op_node *out)
         out->is_spot = out->is_spot || strcmp(text_of(labels, op_spot_labels[i].key), op_spot_labels[i].value) == 0;
     }
     copy(out->mark, sizeof out->mark, text_of(labels, OP_LABEL_NODE));
+    copy(out->zone, sizeof out->zone, text_of(labels, OP_LABEL_ZONE));
     copy(out->host, sizeof out->host, text_of(labels, "kubernetes.io/hostname"));
     out->is_terminating = out->is_vanishing = has_azure_notice(status);
     cJSON_ArrayForEach(item, dl_json_member(spec, "taints"))

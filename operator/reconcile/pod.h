@@ -91,6 +91,7 @@ struct op_node {
     char name[OP_NODE_NAME_MAX];
     char mark[64];       /* Its value of OP_LABEL_NODE, or "". */
     char host[64];       /* Its label kubernetes.io/hostname, or "". */
+    char zone[64];       /* Its value of OP_LABEL_ZONE, or "". */
     bool is_ready;       /* Its kubelet reports, and says so. */
     bool is_usable;      /* Ready, and pods may be placed there. */
     bool is_spot;        /* Labels of GKE, EKS, Karpenter or AKS say so. */

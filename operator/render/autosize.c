@@ -17,8 +17,9 @@
 #define MIB 0x1p20
 #define GIB 0x1p30
 #define INITIAL_PARAMETERS_MAX 2000000 /* Such a model fits into the default request. */
-#define PARAMETERS_PER_CORE 5e8        /* At the interval below. A shorter one brings more pushes. */
+#define PARAMETERS_PER_CORE 5e8        /* With the interval and the learners below. */
 #define CORE_INTERVAL 24.0
+#define CORE_LEARNERS 4.0
 #define CORES_MIN 0.1
 
 static double gib_of(uint64_t bytes)
@@ -69,7 +70,8 @@ void op_autosize_grow(struct op_autosize *sizing, const struct op_autosize_caps 
                       uint64_t parameters)
 {
     /* The learners are counted only now, so that scaling a job never restarts its syncers. */
-    const struct dl_sizing needs = dl_sizing_of(spec, parameters, spec->learners.replicas);
+    sizing->learners = dl_sizing_fleet(spec);
+    const struct dl_sizing needs = dl_sizing_of(spec, parameters, sizing->learners);
     uint64_t gib = (uint64_t)(op_autosize_volume_bytes(caps, spec, parameters) / GIB);
     sizing->parameters = parameters;
     sizing->memory_mib = DL_MAX(sizing->memory_mib, needs.memory_request >> 20);
@@ -120,7 +122,7 @@ static void request_resources(const struct op_autosize *sizing, const struct op_
         snprintf(amount, sizeof amount, "%.0fMi", (parameters != 0 ? fmin(memory, caps->memory_bytes) : memory) / MIB);
         request(container, "memory", amount, parameters != 0 && (violations & OP_RANGE_MEMORY_ABOVE_LIMIT) != 0);
     }
-    double rate = fmax(CORE_INTERVAL / spec->sync.interval, 1);
+    double rate = fmax(CORE_INTERVAL / spec->sync.interval, 1) * fmax(sizing->learners / CORE_LEARNERS, 1);
     double cores = fmin((double)parameters / spec->syncer.shards / PARAMETERS_PER_CORE * rate, caps->cores);
     if (cores > CORES_MIN && (violations & (OP_RANGE_CPU_TOO_SMALL | OP_RANGE_CPU_TOO_LARGE)) == 0) {
         snprintf(amount, sizeof amount, "%.0fm", cores * 1000);
@@ -131,6 +133,7 @@ static void request_resources(const struct op_autosize *sizing, const struct op_
 bool op_autosize_apply(const struct op_autosize *sizing, const struct op_autosize_caps *caps, uint32_t range_violations,
                        struct dl_spec *spec)
 {
+    spec->zone = sizing->zone;
     bool is_relay = spec->invitation[0] != 0;
     if ((is_relay ? sizing->parameters == 0 : sizing->initial_max == UINT64_MAX) ||
         (!sizing->is_enabled && sizing->memory_mib == 0)) {
@@ -182,34 +185,25 @@ struct room { /* What one shard has, in bytes. */
     double memory, volume;
 };
 
-/* Finds the fewest fragments, and then shards, with which a new job fits. Returns false if there are none. */
-static bool find_split(const struct dl_spec *spec, uint64_t parameters, struct room room, struct dl_spec *out)
+static struct dl_shard_limits limits_of(struct room room, uint64_t parameters, bool keeps_fragments)
 {
-    *out = *spec;
-    for (uint32_t fragments = spec->sync.fragments; fragments <= DL_SPEC_FRAGMENTS_MAX; fragments *= 2) {
-        out->sync.fragments = fragments;
-        for (uint32_t shards = spec->syncer.shards; shards <= DL_MIN(fragments, (uint32_t)DL_SPEC_SHARDS_MAX);
-             shards++) {
-            out->syncer.shards = shards;
-            const struct dl_sizing needs = dl_sizing_of(out, parameters, spec->learners.replicas);
-            if ((double)(needs.memory_request - needs.memory_mirrors) <= room.memory &&
-                gib_of(needs.volume_request) * GIB <= room.volume) {
-                return true;
-            }
-        }
-    }
-    return false;
+    return (struct dl_shard_limits){.memory = (uint64_t)fmin(room.memory, 0x1p63),
+                                    .volume = (uint64_t)fmin(room.volume, 0x1p63),
+                                    .step_seconds = dl_sizing_step_seconds(parameters),
+                                    .keeps_fragments = keeps_fragments};
 }
 
 static void advise_split(const struct dl_spec *spec, uint64_t parameters, struct room room, char *out, size_t size)
 {
-    DL_AUTO_FREE struct dl_spec *split = malloc(sizeof *split);
-    if (split != NULL && find_split(spec, parameters, room, split)) {
+    struct dl_shard_limits limits = limits_of(room, parameters, false);
+    limits.omits_mirrors = true;
+    struct dl_spec split = *spec;
+    if (dl_sizing_choose_shards(&split, parameters, &limits)) {
         char fragments[48] = "";
-        if (split->sync.fragments != spec->sync.fragments) {
-            snprintf(fragments, sizeof fragments, " and spec.sync.fragments: %u", split->sync.fragments);
+        if (split.sync.fragments != spec->sync.fragments) {
+            snprintf(fragments, sizeof fragments, " and spec.sync.fragments: %u", split.sync.fragments);
         }
-        snprintf(out, size, ". Or create the job again with spec.syncer.shards: %u%s", split->syncer.shards, fragments);
+        snprintf(out, size, ". Or create the job again with spec.syncer.shards: %u%s", split.syncer.shards, fragments);
     }
 }
 
@@ -279,13 +273,11 @@ static void explain_obstacle(const struct dl_spec *spec, uint64_t parameters, bo
 bool op_autosize_choose(const struct op_autosize *sizing, const struct op_autosize_caps *caps, uint64_t parameters,
                         bool may_split, struct dl_spec *spec, struct op_problem *obstacle)
 {
-    /* A size that the job sets may save shards. A small one adds none, because it can be raised later. */
+    /* A size that the job sets may save shards, if fewer carry the load. A small one adds none, because it can be raised later. */
     const struct room most = {
         fmax(caps->memory_bytes, op_syncer_memory(spec)),
         fmax(floor(caps->volume_bytes / GIB) * GIB, sizing->omits_volume ? 0 : sizing->written_bytes)};
-    const struct dl_shard_limits limits = {.memory = (uint64_t)fmin(most.memory, 0x1p63),
-                                           .volume = (uint64_t)fmin(most.volume, 0x1p63),
-                                           .keeps_fragments = !spec->sync.tuned.fragments};
+    const struct dl_shard_limits limits = limits_of(most, parameters, !spec->sync.tuned.fragments);
     if (may_split && dl_sizing_choose_shards(spec, parameters, &limits)) {
         return true;
     }

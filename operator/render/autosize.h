@@ -27,6 +27,8 @@ struct op_autosize {
     double written_bytes; /* The manifest's syncer.storage.size, or its default. */
     uint64_t initial_max; /* The largest model that needs no sizing. UINT64_MAX: the job sets all resources. */
     uint64_t parameters;  /* The model that the syncers are sized for; 0: they have their initial size. */
+    uint32_t learners;    /* The fleet that they are sized for; 0: an earlier version sized them. */
+    struct dl_zone zone;
     /* What the job has been given, by this or an earlier version. It never gets less. 0: the default. */
     uint64_t memory_mib, volume_gib, output_gib;
     uint32_t
@@ -55,7 +57,7 @@ bool op_autosize_choose(const struct op_autosize *sizing, const struct op_autosi
 bool op_autosize_grow_relay(struct op_autosize *sizing, const struct op_autosize_caps *caps, const struct dl_spec *spec,
                             struct dl_relay_load load);
 
-/* Completes the syncers' template and volume size in `spec`. `range_violations` is as in admission.h. Returns false
+/* Completes the syncers' template, volume size and zone in `spec`. `range_violations` is as in admission.h. Returns false
  * for lack of memory. A relay's pods become the spec's shards. */
 bool op_autosize_apply(const struct op_autosize *sizing, const struct op_autosize_caps *caps, uint32_t range_violations,
                        struct dl_spec *spec);

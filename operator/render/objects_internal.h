@@ -123,6 +123,8 @@ void op_render_toleration(cJSON *spec, const char *key, const char *effect, doub
 /* Lets a pod onto the spot nodes that its template selects, or onto any if it scavenges. */
 void op_render_spot_tolerations(cJSON *spec, bool is_scavenging);
 void op_render_syncer_placement(const struct op_render *render, cJSON *spec);
+/* Prefers the job's zone, since clouds bill traffic between zones. Call before other preferences are added. */
+void op_render_zone(const struct op_render *render, cJSON *spec);
 void op_render_learner_placement(const struct op_render *render, const struct op_pod_id *pod,
                                  const struct dl_pool_spec *pool, cJSON *root);
 void op_render_low_priority(const struct op_render *render, cJSON *spec); /* Unless the template names a class. */

@@ -7,6 +7,8 @@
 #include "operator/reconcile/pod.h"
 #include "operator/render/objects_internal.h"
 
+#define PREFERRED "preferredDuringSchedulingIgnoredDuringExecution"
+
 void op_render_toleration(cJSON *spec, const char *key, const char *effect, double seconds)
 {
     cJSON *tolerations = op_tree_array(spec, "tolerations"), *item;
@@ -55,12 +57,52 @@ static cJSON *required_terms(cJSON *spec)
     return terms;
 }
 
-static void exclude(cJSON *rules, const char *key, const char *value)
+static void add_rule(cJSON *rules, const char *key, const char *relation, const char *value)
 {
     cJSON *rule = op_tree_append(rules);
     op_tree_text(rule, "key", key);
-    op_tree_text(rule, "operator", "NotIn");
+    op_tree_text(rule, "operator", relation);
     op_tree_set(rule, "values", cJSON_CreateStringArray(&value, 1));
+}
+
+static void exclude(cJSON *rules, const char *key, const char *value)
+{
+    add_rule(rules, key, "NotIn", value);
+}
+
+static cJSON *add_preference(cJSON *spec, const char *kind, double weight)
+{
+    cJSON *wish = op_tree_append(op_tree_array(op_tree_object(op_tree_object(spec, "affinity"), kind), PREFERRED));
+    op_tree_number(wish, "weight", weight);
+    return wish;
+}
+
+/* Karpenter reads several required terms as an order of preference, which it would give up before the zone. */
+static bool has_own_placement(const cJSON *spec)
+{
+    const cJSON *affinity = dl_json_member(spec, "affinity"), *nodes = dl_json_member(affinity, "nodeAffinity");
+    const cJSON *required = dl_json_member(nodes, "requiredDuringSchedulingIgnoredDuringExecution");
+    return dl_json_member(spec, "topologySpreadConstraints") != NULL || dl_json_member(nodes, PREFERRED) != NULL ||
+           dl_json_member(affinity, "podAffinity") != NULL || dl_json_member(affinity, "podAntiAffinity") != NULL ||
+           cJSON_GetArraySize(dl_json_member(required, "nodeSelectorTerms")) > 1;
+}
+
+/* The scheduler normalizes scores, so the lowest weight counts in full unless the pod has another preference. */
+void op_render_zone(const struct op_render *render, cJSON *spec)
+{
+    const struct dl_zone *zone = &render->spec->zone;
+    if (!zone->is_preferred || has_own_placement(spec)) {
+        return;
+    }
+    if (zone->name[0] != 0) {
+        cJSON *preference = op_tree_object(add_preference(spec, "nodeAffinity", 1), "preference");
+        add_rule(op_tree_array(preference, "matchExpressions"), OP_LABEL_ZONE, "In", zone->name);
+    } else {
+        cJSON *term = op_tree_object(add_preference(spec, "podAffinity", 1), "podAffinityTerm");
+        op_tree_text(term, "topologyKey", OP_LABEL_ZONE);
+        op_tree_text(op_tree_object(op_tree_object(term, "labelSelector"), "matchLabels"), OP_LABEL_JOB_UID,
+                     render->job_uid);
+    }
 }
 
 static bool selects(const cJSON *spec, const struct op_spot_label *label)
@@ -141,7 +183,7 @@ static void require_labeled_node(const struct op_render *render, cJSON *spec)
                 render->avoided_hosts[i]);
     }
     cJSON *affinity = op_tree_object(op_tree_object(spec, "affinity"), "nodeAffinity");
-    if (!cJSON_InsertItemInArray(op_tree_array(affinity, "preferredDuringSchedulingIgnoredDuringExecution"), 0, wish)) {
+    if (!cJSON_InsertItemInArray(op_tree_array(affinity, PREFERRED), 0, wish)) {
         cJSON_Delete(wish);
     }
 }
@@ -178,13 +220,8 @@ static void avoid_nodes(const struct op_render *render, cJSON *root)
 /* This is a preference, because another pod may have taken the node since the learner's last pod left it. */
 static void prefer_node(const char *node, cJSON *spec)
 {
-    cJSON *affinity = op_tree_object(op_tree_object(spec, "affinity"), "nodeAffinity");
-    cJSON *wish = op_tree_append(op_tree_array(affinity, "preferredDuringSchedulingIgnoredDuringExecution"));
-    op_tree_number(wish, "weight", 100);
-    cJSON *rule = op_tree_append(op_tree_array(op_tree_object(wish, "preference"), "matchFields"));
-    op_tree_text(rule, "key", "metadata.name");
-    op_tree_text(rule, "operator", "In");
-    op_tree_set(rule, "values", cJSON_CreateStringArray(&node, 1));
+    cJSON *preference = op_tree_object(add_preference(spec, "nodeAffinity", 100), "preference");
+    add_rule(op_tree_array(preference, "matchFields"), "metadata.name", "In", node);
 }
 
 void op_render_low_priority(const struct op_render *render, cJSON *spec)
@@ -199,6 +236,10 @@ void op_render_learner_placement(const struct op_render *render, const struct op
                                  const struct dl_pool_spec *pool, cJSON *root)
 {
     cJSON *spec = op_tree_object(root, "spec");
+    /* A gang that must share a domain would return for ever to a zone with room for only its first pod. */
+    if (pool->pods_per_learner <= 1 || pool->gang.topology_key[0] == 0) {
+        op_render_zone(render, spec);
+    }
     if (render->kept_node != NULL) {
         prefer_node(render->kept_node, spec);
     } else if (pod->pods <= 1 && !pod->is_spare) {

@@ -330,6 +330,7 @@ static void run_syncer(const struct op_render *render, cJSON *spec, cJSON *conta
     op_render_mount(container, "state", STATE_FOLDER, false);
     op_render_syncer_storage(render, spec, container);
     op_render_variable(container, DL_ENV_RESULT_TOTALS, "1", NULL);
+    op_render_variable(container, DL_ENV_SITE, NULL, "metadata.labels['" OP_LABEL_ZONE "']");
     if (render->spec->syncer.expose.type != DL_EXPOSE_NONE) {
         op_render_variable(container, DL_ENV_GATEWAY_LISTEN, OP_GATEWAY_LISTEN, NULL);
         add_endpoints(render, container, DL_ENV_GATEWAY_SHARDS, render->spec->syncer.shards);
@@ -409,6 +410,7 @@ enum dl_rc op_render_syncer_template(const struct op_render *render, cJSON *into
     op_owned_name(OP_OWNED_TOKEN, render->spec->name, render->job_uid, secret);
     complete_pod(render, spec, secret, true);
     op_render_syncer_placement(render, spec);
+    op_render_zone(render, spec);
     add_syncer_container(render, spec);
     op_render_volume_group(render, spec);
     rc = op_architecture_constrain(render->options, spec, where, err);
@@ -431,7 +433,7 @@ static void describe_learner(cJSON *container, const struct dl_pool_spec *pool, 
     op_render_variable(container, DL_ENV_LEARNER, number, NULL);
     op_render_variable(container, DL_ENV_POOL, pool->name, NULL);
     op_render_variable(container, DL_ENV_SITE, pool->site,
-                       pool->site[0] != 0 ? NULL : "metadata.labels['topology.kubernetes.io/zone']");
+                       pool->site[0] != 0 ? NULL : "metadata.labels['" OP_LABEL_ZONE "']");
 }
 
 static void add_worker_variables(const struct op_render *render, cJSON *container)
@@ -513,8 +515,10 @@ static void complete_worker(const struct op_render *render, cJSON *root, const s
     if (kind == OP_EVALUATOR && is_own_image) {
         op_render_built_in_evaluator(render, spec);
         op_render_spot_tolerations(spec, false);
+        op_render_zone(render, spec);
     } else if (kind == OP_EVALUATOR) {
         op_render_script_evaluator(render, root);
+        op_render_zone(render, spec);
     } else {
         op_render_learner_placement(render, pod, from, root);
     }

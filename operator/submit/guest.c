@@ -41,14 +41,3 @@ enum dl_rc op_guest_job_document(const struct op_guest_job *job, char **out, str
     cJSON_Delete(root);
     return *out != NULL ? DL_OK : dl_err_set(err, DL_ENOMEM, "no memory for the job");
 }
-
-uint32_t op_guest_job_learners(const struct dl_spec *spec)
-{
-    uint64_t reach = 0;
-    for (uint32_t i = 0; i < spec->learners.pool_count; i++) {
-        const struct dl_pool_spec *pool = &spec->learners.pools[i];
-        reach += DL_MAX(pool->replicas, pool->scavenge.enabled ? pool->scavenge.max : 0u);
-        reach += pool->fallback.max > 0; /* A returning learner joins before its substitute leaves. */
-    }
-    return (uint32_t)DL_MAX(DL_MIN(reach, (uint64_t)spec->learners.max), UINT64_C(1));
-}

@@ -15,7 +15,4 @@ struct op_guest_job {
 /* Returns the job as JSON, without the fields that only the inviting job can have. The caller frees it. */
 DL_MUST_CHECK enum dl_rc op_guest_job_document(const struct op_guest_job *job, char **out, struct dl_err *err);
 
-/* The most learners that the job runs unless it is scaled, and at least 1. */
-uint32_t op_guest_job_learners(const struct dl_spec *spec);
-
 #endif

@@ -5,6 +5,7 @@
 
 #include "common/mem.h"
 #include "common/os/file.h"
+#include "common/sizing.h"
 #include "common/text/quantity.h"
 #include "operator/submit/guest.h"
 
@@ -36,7 +37,7 @@ enum dl_rc op_submit_join_invite(struct op_submit_join *join, const struct op_cl
     struct op_invitation_request request = {.site = join->site,
                                             .url = join->url,
                                             .ca = join->ca,
-                                            .learners = join->count > 0 ? join->count : op_guest_job_learners(spec)};
+                                            .learners = join->count > 0 ? join->count : dl_sizing_pool_learners(spec)};
     (void)!dl_seconds_parse(OP_INVITATION_LIFETIME, &request.seconds);
     enum dl_rc rc = op_inviter_open(join->job, &there, true, &join->home, err);
     rc = rc == DL_OK ? op_inviter_draft(&join->home, &request, &join->invitation, err) : rc;

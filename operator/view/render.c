@@ -554,7 +554,7 @@ static void paint_site_traffic(struct painter *p)
     const struct dl_sites *sites = &p->view->status.sites;
     double bytes = 0;
     for (uint32_t i = 0; i < sites->count; i++) {
-        bytes += sites->items[i].is_remote ? sites->items[i].bytes_per_hour : 0;
+        bytes += sites->items[i].is_remote ? sites->items[i].bytes_per_hour : sites->items[i].billed_bytes_per_hour;
     }
     if (bytes > 0 && p->frame->line_count + 1 < p->options->height) {
         begin_line(p);

@@ -120,6 +120,7 @@ struct sy_core_config {
     const struct dl_spec *spec; /* Borrowed for the core's life. */
     uint32_t shard;             /* Holds the fragments p with p mod shards == shard. */
     uint64_t epoch;             /* Incarnation of this syncer process. */
+    const char *site;           /* The zone that it runs in; NULL or empty: unknown. */
     bool was_rolled_back;       /* A rollback or a restore has discarded training that learners may still hold. */
     bool allows_different_data; /* False in jobs that began before 0.4.0, which check every learner's direction. */
     /* Chooses the elements that directions are sketched by, where none was restored: random, and told to nobody. */
@@ -366,6 +367,7 @@ struct sy_member_view {
     uint32_t learner;
     uint64_t admission;
     char uid[DL_WIRE_UID_MAX];
+    bool is_billed;          /* Its traffic crosses zones or sites. */
     const char *pool, *site; /* As it says; empty: it does not. Borrowed until the next event. */
     uint64_t step, tokens;
     float loss;

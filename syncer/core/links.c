@@ -18,9 +18,10 @@
 #define OUTAGE_SECONDS_MAX 21600.0  /* Limits what a claimed step time can achieve. */
 #define EXCHANGE_SECONDS_MAX 3600.0 /* The same for the claimed time of a snapshot and an update. */
 #define DELIVERY_MARGIN 2.0
-#define FASTEST 64.0   /* Times the typical speed. Limits how far a claimed step time can stretch the interval. */
-#define MIRRORS_MAX 4  /* As long as the update stream can serve further learners. */
-#define SHARE_ROUNDS 4 /* Rounds of each fragment that a sy_share covers, */
+#define FASTEST 64.0      /* Times the typical speed. Limits how far a claimed step time can stretch the interval. */
+#define MIRRORS_MAX 4     /* As long as the update stream can serve further learners. */
+#define FEW_SLOW_LINKS 8u /* So many may all have one, if the stream cannot. */
+#define SHARE_ROUNDS 4    /* Rounds of each fragment that a sy_share covers, */
 #define SHARE_TRANSFERS_MIN 32u /* and its least length. */
 #define SHARED_PUSHES 16.0      /* The length of that running mean. */
 
@@ -75,6 +76,41 @@ void sy_links_assign(struct sy_links *links, uint32_t m)
     links->members[m] = (struct sy_member_link){0};
 }
 
+/* A pool's `site` is any text that its owner likes, so it cannot be compared with the syncer's zone. */
+static bool is_pool_label(const struct dl_learners_spec *learners, const char *site)
+{
+    bool is_label = false;
+    for (uint32_t i = 0; i < learners->pool_count; i++) {
+        is_label |= strcmp(learners->pools[i].site, site) == 0;
+    }
+    return is_label;
+}
+
+/* Learners outside the syncer's zone are billed. Those that cannot be compared with it are if their sites differ. */
+static void find_billed(struct sy_links *links)
+{
+    const struct sy_roster *roster = links->roster;
+    const char *first = NULL;
+    bool differ = false;
+    links->is_billed = false;
+    for (uint32_t k = 0; k < 2 * roster->end; k++) { /* The second pass knows whether any differ. */
+        const struct sy_member *member = &roster->members[k % roster->end];
+        if (!sy_is_learner(member)) {
+            continue;
+        }
+        bool is_remote = roster->is_remote[member->learner];
+        bool is_billed = is_remote || (member->site[0] != 0 && strcmp(member->site, links->site) != 0);
+        if (!is_remote && member->site[0] != 0 &&
+            (links->site[0] == 0 || is_pool_label(&links->shard->spec->learners, member->site))) {
+            first = first != NULL ? first : member->site;
+            differ |= strcmp(first, member->site) != 0;
+            is_billed &= differ;
+        }
+        links->members[k % roster->end].measured.is_billed = is_billed;
+        links->is_billed |= is_billed;
+    }
+}
+
 void sy_links_connect(struct sy_links *links, uint32_t m, uint64_t relay)
 {
     const char *site = links->roster->members[m].site;
@@ -86,6 +122,7 @@ void sy_links_connect(struct sy_links *links, uint32_t m, uint64_t relay)
     }
     links->members[m].measured.may_stream = (links->roster->members[m].features & DL_FEATURE_STREAM) != 0;
     plan->on_stream &= links->members[m].measured.may_stream;
+    find_billed(links);
     sy_links_invalidate(links);
 }
 
@@ -318,6 +355,15 @@ static void share_links(struct sy_links *links, struct group *group)
     }
 }
 
+static uint64_t count_mirrors(const struct sy_links *links)
+{
+    uint64_t mirrors = 0;
+    for (uint32_t m = 0; m < links->roster->end; m++) {
+        mirrors += sy_links_has_mirror(links, m);
+    }
+    return mirrors;
+}
+
 /* Denies a mirror to the links that come too late for one. Returns whether there are any. */
 static bool ration_mirrors(struct sy_links *links, const uint32_t *members, uint32_t count, uint64_t mirrors)
 {
@@ -347,13 +393,18 @@ static bool site_needs_mirror(struct sy_links *links, uint32_t m, double load, u
 }
 
 /* A link that cannot carry every delta at the job's interval would fall behind the stream for good, and then get whole
- * versions. So it gets a mirror after all, if one fits. Returns whether any does. */
+ * versions. So it gets a mirror after all, if one fits and slow links are few. Otherwise memory would grow with the
+ * fleet, so the interval waits for such links, joiners too. Returns whether to plan again. */
 static bool add_mirrors(struct sy_links *links, const struct group *group, uint32_t interval)
 {
-    uint64_t mirrors = 0;
-    for (uint32_t m = 0; m < links->roster->end; m++) {
-        mirrors += sy_links_has_mirror(links, m);
+    uint64_t mirrors = count_mirrors(links), slow = 0;
+    for (uint32_t m = 0, k = 0; m < links->roster->end; m++) {
+        bool is_planned = k < group->count && group->members[k] == m;
+        slow += is_planned ? links->outputs[k++].is_slow
+                           : sy_is_learner(&links->roster->members[m]) && links->members[m].plan.is_slow;
     }
+    uint64_t most =
+        DL_MAX(links->mirrors_max, slow <= FEW_SLOW_LINKS ? DL_MIN(links->mirrors_fit, (uint64_t)FEW_SLOW_LINKS) : 0);
     for (uint32_t k = 0; k < group->count; k++) {
         const struct sy_link_plan *plan = &links->outputs[k];
         mirrors += plan->down > DL_CODEC_BF16 && !plan->on_stream && !sy_links_has_mirror(links, group->members[k]);
@@ -366,12 +417,16 @@ static bool add_mirrors(struct sy_links *links, const struct group *group, uint3
         double steps = sharers > 0 ? plan->down_steps : plan->busy_steps;
         double load = plan->on_stream && plan->is_slow ? steps / interval : 0;
         bool is_needed = sharers > 0 ? site_needs_mirror(links, m, load, interval) : load > 1;
-        if (is_needed && (sy_links_has_mirror(links, m) || mirrors++ < links->mirrors_fit)) {
+        if (is_needed && (sy_links_has_mirror(links, m) || mirrors++ < most)) {
             is_added = links->inputs[k].may_mirror = true;
             links->inputs[k].down_bytes_per_second /= DL_MAX(sharers, 1u);
+        } else if (load > 0 && slow > FEW_SLOW_LINKS) {
+            double longest =
+                (2 * slow > links->roster->connected ? SY_SLOWEST_INTERVALS : 1) * links->shard->spec->sync.interval;
+            links->work.stream_interval = fmax(links->work.stream_interval, fmin(plan->steps, longest));
         }
     }
-    return is_added;
+    return is_added || links->work.stream_interval > interval;
 }
 
 /* Plans the learners that train, which set the job's pace, or those that are still joining. */
@@ -379,10 +434,7 @@ static struct sy_tuning plan_group(struct sy_links *links, bool trained)
 {
     const struct sy_roster *roster = links->roster;
     const struct dl_sync_spec *sync = &links->shard->spec->sync;
-    uint64_t mirrors = 0;
-    for (uint32_t m = 0; m < roster->end; m++) {
-        mirrors += sy_links_has_mirror(links, m);
-    }
+    uint64_t mirrors = count_mirrors(links);
     count_buffers(links);
     struct group group = {0};
     for (uint32_t m = 0; m < roster->end; m++) {
@@ -394,7 +446,6 @@ static struct sy_tuning plan_group(struct sy_links *links, bool trained)
             bool is_settled = trained && plan->on_stream && plan->is_slow;
             input->may_mirror = (mirrors < links->mirrors_max && !is_settled) || sy_links_has_mirror(links, m);
             input->is_streaming = trained && plan->on_stream && !plan->is_slow;
-            input->is_remote = roster->is_remote[roster->members[m].learner];
             group.members[group.count++] = m;
         }
     }
@@ -475,6 +526,8 @@ void sy_links_tune(struct sy_links *links, uint32_t interval, double sync_second
     links->work.cpu_interval = links->load.cpu_interval;
     (void)follow(&links->work.shared_bytes_per_second, sy_load_shared_rate(&links->load, links->roster->connected));
     (void)follow(&links->work.disk_bytes_per_second, sy_load_disk_rate(&links->load));
+    find_billed(links);
+    links->work.stream_interval = 0;
     (void)plan_group(links, false);
     links->tuning = plan_group(links, true);
 }

@@ -30,6 +30,8 @@ struct sy_links {
     const struct sy_shard *shard;
     const struct sy_roster *roster;
     const struct sy_reports *reports;
+    const char *site; /* The syncer's own zone; empty: unknown. */
+    bool is_billed;   /* The traffic of some learner is. */
     struct sy_member_link *members;
     struct sy_tuning tuning;
     struct sy_workload work;

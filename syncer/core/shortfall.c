@@ -15,13 +15,6 @@ static double share_of(const struct sy_member_view *view)
     return dl_merged_share((double)view->tokens_merged, (double)view->tokens_lost);
 }
 
-/* The number of shards is fixed once a job has started. */
-static const char *cpu_remedy(const struct sy_load *load)
-{
-    return load->has_enough_cores ? "raise sync.interval or the tokens per step, or start a job with more syncer.shards"
-                                  : "give the syncer more CPU, or raise sync.interval";
-}
-
 const char *sy_shortfall_remedy(const struct sy_core *core, uint32_t m)
 {
     const struct sy_member *member = &core->roster.members[m];
@@ -46,7 +39,7 @@ const char *sy_shortfall_remedy(const struct sy_core *core, uint32_t m)
         return "give the syncer a faster volume";
     }
     if (core->links.tuning.limit == SY_LIMIT_CPU) {
-        return cpu_remedy(&core->links.load);
+        return "the syncer is too busy, so train more tokens per step, or use fewer learners";
     }
     return sy_is_adaptive(member) ? "give it a faster link, or raise sync.interval"
                                   : "raise sync.interval, or leave the sync settings out so that they are tuned";
@@ -166,17 +159,15 @@ const char *sy_shortfall_syncer_text(const struct sy_core *core, char *text, siz
                  sync->interval);
         return DL_DEGRADED_DISK;
     }
-    if (links->load.has_enough_cores) {
-        snprintf(
-            text, size,
-            "the syncer's network thread cannot carry the job at sync.interval %u, and more cores would not help: %s",
-            sync->interval, cpu_remedy(&links->load));
-    } else {
-        snprintf(
-            text, size,
-            "the syncer's CPU cannot carry the job: it gets %.2g cores and needs about %.2g for sync.interval %u; %s",
-            links->load.cores, links->load.cores * links->work.cpu_interval / sync->interval, sync->interval,
-            cpu_remedy(&links->load));
+    double excess = sy_tune_cpu_interval(&links->work) / sync->interval;
+    char cores[80] = "";
+    if (links->work.cpu_interval > sync->interval && !links->load.has_enough_cores) {
+        snprintf(cores, sizeof cores, "give it %.2g cores instead of %.2g, ", links->load.cores * excess,
+                 links->load.cores);
     }
+    snprintf(text, size,
+             "the syncer's CPU cannot carry the job at sync.interval %u: %strain %.1f times the tokens per step, use "
+             "fewer learners, or start a job with %.0f times the syncer.shards",
+             sync->interval, cores, ceil(10 * excess) / 10, ceil(excess));
     return DL_DEGRADED_CPU;
 }

@@ -57,6 +57,23 @@ static bool is_carried(const struct sy_workload *work, double steps, double rate
     return steps <= (is_shared ? LOAD_STREAM : load) * interval;
 }
 
+double sy_tune_cpu_interval(const struct sy_workload *work)
+{
+    double threads = transfer_steps(work, DL_CODEC_INT4, work->shared_bytes_per_second);
+    return fmax(work->cpu_interval, threads / DL_SIZING_LOAD_MAX);
+}
+
+double sy_tune_free_interval(const struct sy_workload *work)
+{
+    return transfer_steps(work, DL_CODEC_INT4, work->shared_bytes_per_second) / LOAD_FINE;
+}
+
+/* Whether a link that needs an interval of `steps` only looks that slow because the syncer is busy. */
+static bool is_slowed_by_syncer(const struct sy_workload *work, double steps)
+{
+    return steps <= SHARING_SPREAD * sy_tune_cpu_interval(work);
+}
+
 static bool carries_codec(const struct sy_workload *work, enum dl_codec codec, double rate, double interval)
 {
     return is_carried(work, transfer_steps(work, codec, rate), rate, interval, LOAD_FINE);
@@ -179,7 +196,8 @@ static struct sy_link_plan plan_link(const struct dl_sync_spec *sync, const stru
     plan.down_steps = down_steps * (plan.on_stream ? LOAD_MAX / LOAD_STREAM : 1);
     plan.busy_steps = fmin(fmax(up_steps, plan.down_steps), INTERVAL_MAX);
     plan.steps = plan.busy_steps / LOAD_MAX;
-    plan.is_too_slow = plan.steps > (sync->tuned.interval ? SY_SLOWEST_INTERVALS : 1 / LOAD_MAX) * sync->interval;
+    plan.is_too_slow = plan.steps > (sync->tuned.interval ? SY_SLOWEST_INTERVALS : 1 / LOAD_MAX) * sync->interval &&
+                       !is_slowed_by_syncer(work, plan.steps);
     bool is_shortened = sync->rule >= DL_RULE_MEASURED && work->sync_seconds == 0 && work->interval < sync->interval;
     if (plan.overlaps_warmup || is_shortened) {
         /* Snapshots and updates stall the trainer, too, so waitShare also limits how far the interval is shortened.
@@ -236,7 +254,7 @@ static bool spans_sites(const struct sy_link *links, uint32_t count)
 {
     bool any = false;
     for (uint32_t i = 0; i < count; i++) {
-        any |= links[i].is_remote;
+        any |= links[i].is_billed;
     }
     return any;
 }
@@ -270,14 +288,15 @@ static struct sy_tuning plan_job(const struct dl_sync_spec *sync, const struct s
         pace = plan_links(sync, work, expected, links, count, plans);
     }
     tuning.stream = choose_stream(sync, work, &pace, plans, count, expected);
-    double disk = disk_steps(sync, work, tuning.stream), link = pace.busy_steps / LOAD_MAX;
+    double disk = disk_steps(sync, work, tuning.stream), link = fmax(pace.busy_steps / LOAD_MAX, work->stream_interval);
     double own = fmax(disk, work->cpu_interval);
-    uint32_t carried = DL_MAX(wanted, (uint32_t)ceil(fmax(pace.steps, own)));
+    uint32_t carried = DL_MAX(wanted, (uint32_t)ceil(fmax(fmax(pace.steps, work->stream_interval), own)));
     tuning.limit = fmax(link, own) <= wanted ? SY_LIMIT_NONE
-                   : link > own              ? SY_LIMIT_LINK
+                   : link > own              ? (is_slowed_by_syncer(work, link) ? SY_LIMIT_CPU : SY_LIMIT_LINK)
                    : own == disk             ? SY_LIMIT_DISK
                                              : SY_LIMIT_CPU;
-    tuning.is_overloaded = tuning.limit > SY_LIMIT_LINK && own > sync->interval;
+    tuning.is_overloaded = tuning.limit > SY_LIMIT_LINK &&
+                           (tuning.limit == SY_LIMIT_DISK ? disk : sy_tune_cpu_interval(work)) > sync->interval;
     tuning.interval = sync->tuned.interval ? carried : DL_MIN(carried, DL_MAX(sync->interval, wanted));
     tuning.compression = pace.up;
     tuning.broadcast_compression = pace.on_stream ? tuning.stream : pace.down;
@@ -301,7 +320,7 @@ static struct sy_tuning plan_job(const struct dl_sync_spec *sync, const struct s
     return tuning;
 }
 
-/* Bytes to and from other sites in one interval. A learner on the stream also needs the deltas of skipped rounds.
+/* Bytes to and from other zones and sites in one interval. A learner on the stream also needs the deltas of skipped rounds.
  * Learners whose pushes a relay adds up share those deltas too. */
 static double site_bytes(const struct sy_workload *work, const struct sy_link *links, const struct sy_link_plan *plans,
                          uint32_t count)
@@ -313,7 +332,7 @@ static double site_bytes(const struct sy_workload *work, const struct sy_link *l
         double own = 1 - links[i].shared;
         double down = plan->on_stream ? (are_announced ? own : 1) * stream_bytes(work, plan->down)
                                       : transfer_bytes(work, plan->down) / plan->stride;
-        bytes += links[i].is_remote ? own * transfer_bytes(work, plan->up) / plan->stride + down : 0;
+        bytes += links[i].is_billed ? own * transfer_bytes(work, plan->up) / plan->stride + down : 0;
     }
     return bytes;
 }

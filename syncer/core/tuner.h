@@ -21,6 +21,7 @@ struct sy_workload {
     uint32_t quorum;
     double disk_bytes_per_second;   /* 0: unlimited. */
     double cpu_interval;            /* The shortest interval that the syncer's CPU carries. */
+    double stream_interval;         /* The shortest at which the slow links without a mirror follow the stream. */
     double shared_bytes_per_second; /* What TLS leaves each transfer while all learners push and download; 0: any. */
     bool may_be_fine_tuning;        /* The merge rule has not found the job to be pretraining. */
     double pace_seconds;            /* The step time of the learners that make rounds due, which traffic follows. */
@@ -36,7 +37,7 @@ struct sy_link {
     bool may_stream;         /* The learner can follow the update stream. */
     bool is_streaming;       /* It does so now, as a fast link. */
     bool may_mirror;         /* The syncer has memory for a mirror of this learner's base copy. */
-    bool is_remote;          /* It leads to another site, so its traffic is billed. */
+    bool is_billed;          /* It leads to another zone or site. */
 };
 
 /* How long one exchange of all fragments stalls the trainer. */
@@ -73,6 +74,10 @@ struct sy_tuning {
 /* Plans the job and each of `count` links, at most DL_SPEC_LEARNERS_MAX. */
 struct sy_tuning sy_tune(const struct dl_sync_spec *sync, const struct sy_workload *work, const struct sy_link *links,
                          uint32_t count, struct sy_link_plan *plans);
+
+/* The shortest interval that the syncer's CPU carries, and the shortest that leaves its threads room for joins. */
+double sy_tune_cpu_interval(const struct sy_workload *work);
+double sy_tune_free_interval(const struct sy_workload *work);
 
 /* Bandwidth in bytes per second that carries sync.interval with the smallest codecs that the manifest allows. */
 double sy_tune_needed_bandwidth(const struct dl_sync_spec *sync, const struct sy_workload *work);

@@ -39,6 +39,7 @@ bool sy_core_member(const struct sy_core *core, uint32_t m, struct sy_member_vie
         .admission = member->admission,
         .pool = member->pool,
         .site = member->site,
+        .is_billed = link->measured.is_billed,
         .step = report->step,
         .tokens = core->claims.members[m].tokens,
         .loss = report->loss,

@@ -85,11 +85,14 @@ uint64_t sy_warm_step(const struct sy_warmup *warmup)
 }
 
 /* The interval after the warm-up. The tuner lengthens it again where links, syncers or snapshots cannot keep up.
- * Many learners gain a little loss from a shorter one, which is not worth several times the billed traffic of sites. */
+ * Many learners gain a little loss from a shorter one, so it is taken only where it is free. */
 static uint32_t full_interval(const struct sy_warmup *warmup)
 {
-    uint32_t learners = sy_links_span_sites(warmup->links) ? 1 : warmup->roster->connected;
-    return dl_sync_interval_in_run(sync_of(warmup), learners, warmup->run_steps);
+    uint32_t usual = dl_sync_interval_in_run(sync_of(warmup), 1, warmup->run_steps);
+    uint32_t best = dl_sync_interval_in_run(sync_of(warmup), warmup->roster->connected, warmup->run_steps);
+    return warmup->links->is_billed
+               ? usual
+               : DL_MAX(best, (uint32_t)fmin(ceil(sy_tune_free_interval(&warmup->links->work)), usual));
 }
 
 static uint32_t stage_interval(const struct sy_warmup *warmup)

@@ -341,7 +341,8 @@ static double bytes_per_hour(const struct sy_server *server, uint32_t learner)
 }
 
 /* Names each learner id's site after its newest process. Processes from before a restart have no site of their own. */
-static void name_sites(const struct sy_server *server, const char *names[DL_GRANT_IDS_MAX])
+static void name_sites(const struct sy_server *server, const char *names[DL_GRANT_IDS_MAX],
+                       bool is_billed[DL_GRANT_IDS_MAX])
 {
     uint64_t newest[DL_GRANT_IDS_MAX] = {0};
     for (uint32_t member = 0; member < server->members_max; member++) {
@@ -350,15 +351,16 @@ static void name_sites(const struct sy_server *server, const char *names[DL_GRAN
             server->counters.traffic[view.learner].bytes_out > 0 && view.admission >= newest[view.learner]) {
             newest[view.learner] = view.admission;
             names[view.learner] = view.site[0] != 0 ? view.site : HOME;
+            is_billed[view.learner] = view.is_billed;
         }
     }
 }
 
 static bool add_learners(const struct sy_server *server, struct dl_sites *sites)
 {
-    bool is_counted[DL_GRANT_IDS_MAX] = {false}, is_whole = true;
+    bool is_counted[DL_GRANT_IDS_MAX] = {false}, is_billed[DL_GRANT_IDS_MAX] = {false}, is_whole = true;
     const char *names[DL_GRANT_IDS_MAX] = {NULL};
-    name_sites(server, names);
+    name_sites(server, names, is_billed);
     for (uint32_t member = 0; is_whole && member < server->members_max; member++) {
         struct sy_member_view view;
         if (!sy_core_member(server->core, member, &view) || view.role != DL_ROLE_LEARNER) {
@@ -384,6 +386,7 @@ static bool add_learners(const struct sy_server *server, struct dl_sites *sites)
             part.bytes_in = server->counters.traffic[view.learner].bytes_in;
             part.bytes_out = server->counters.traffic[view.learner].bytes_out;
             part.bytes_per_hour = bytes_per_hour(server, view.learner);
+            part.billed_bytes_per_hour = is_billed[view.learner] ? part.bytes_per_hour : 0;
         }
         is_whole = dl_sites_add(sites, &part);
     }
@@ -401,7 +404,7 @@ struct dl_sites sy_sites_rows(const struct sy_server *server)
         part.copies = sy_core_sharing(server->core, part.name).copies;
         is_whole = !dl_grant_is_active(&grants->items[i], dl_credential_now()) || dl_sites_add(&sites, &part);
     }
-    if (!is_whole || (sites.count == 1 && !sites.items[0].is_remote)) {
+    if (!is_whole || (sites.count == 1 && !sites.items[0].is_remote && sites.items[0].billed_bytes_per_hour == 0)) {
         sites.count = 0;
     }
     return sites;

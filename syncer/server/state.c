@@ -10,6 +10,7 @@
 #include <unistd.h>
 
 #include "common/clock.h"
+#include "common/env.h"
 #include "common/lineage.h"
 #include "common/log.h"
 #include "common/mem.h"
@@ -222,6 +223,7 @@ enum dl_rc sy_server_open_state(struct sy_server *server, struct dl_err *err)
     if (rc == DL_OK) {
         config.epoch = server->epoch;
         config.term = options->term;
+        config.site = secure_getenv(DL_ENV_SITE);
         sy_takeover_configure(server, &config);
         ssize_t got = getrandom(&config.seed, sizeof config.seed, 0);
         assert(got == (ssize_t)sizeof config.seed);

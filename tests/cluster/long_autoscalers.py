@@ -72,15 +72,17 @@ def fills(kubelets: Kubelets, group: str) -> None:
 # --- Karpenter ---
 
 @contextlib.contextmanager
-def node_pool(group: str, capacity: str = "spot", boot: int = BOOT, **spec: Object) -> Iterator[None]:
+def node_pool(group: str, capacity: str = "spot", boot: int = BOOT, zone: str = "", **spec: object) -> Iterator[None]:
+    name = zone or group
     required = {"karpenter.sh/capacity-type": capacity, "karpenter.kwok.sh/instance-cpu": "4",
-                "kubernetes.io/os": "linux", "kubernetes.io/arch": "amd64"}
-    node = {"nodeClassRef": {"group": "karpenter.kwok.sh", "kind": "KWOKNodeClass", "name": group},
+                "kubernetes.io/os": "linux", "kubernetes.io/arch": "amd64",
+                **({"topology.kubernetes.io/zone": zone} if zone else {})}
+    node = {"nodeClassRef": {"group": "karpenter.kwok.sh", "kind": "KWOKNodeClass", "name": name},
             "requirements": [{"key": key, "operator": "In", "values": [value]} for key, value in required.items()],
             "taints": [emulated.TAINT], "startupTaints": [emulated.STARTUP_TAINT]}
-    node_class = resource("karpenter.kwok.sh/v1alpha1", "KWOKNodeClass", group,
+    node_class = resource("karpenter.kwok.sh/v1alpha1", "KWOKNodeClass", name,
                           spec={"nodeRegistrationDelay": f"{boot}s"})
-    pool = resource("karpenter.sh/v1", "NodePool", group,
+    pool = resource("karpenter.sh/v1", "NodePool", name,
                     spec={"template": {"metadata": {"labels": {GROUP: group}}, "spec": node}, **spec})
     with applied(node_class, pool):
         yield

@@ -4,6 +4,7 @@ import pathlib
 import re
 import subprocess
 import sys
+import tempfile
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent))
 from lib.ensemble import check, main  # noqa: E402
@@ -57,14 +58,27 @@ def test_check_sizes_a_custom_model(build):
         return diloco(build, "check", "-", "--parameters", parameters, text=job)
 
     check(" enough " in sizes("1234567"), "a model that ends within a block")
-    said = sizes("1B")  # 16 copies of 10 bytes per parameter, 16 for Adam and 1.375 GiB, with headroom.
-    check("a volume of 181.9 GiB" in said and "0.516 GB up" in said and " enough " in said, said)
+    said = sizes("1B")  # 16 copies of 10 bytes per parameter, 16 for Adam, 6 for results and 1.375 GiB, with headroom.
+    check("a volume of 188.1 GiB" in said and "0.516 GB up" in said and " enough " in said, said)
     shards, fragments = map(int, re.search(r"shards: (\d+), sync.fragments: (\d+)", sizes("70B")).groups())
     for count, verdict in ((shards, " enough "), (shards - 1, " too few ")):
         said = sizes("70B", f", syncer: {{shards: {count}}}, sync: {{fragments: {fragments}}}")
         check(verdict in said, said)
 
 
+def test_the_manuals_transcripts_of_check_are_current(build):
+    with tempfile.NamedTemporaryFile("w", suffix=".yaml") as job:
+        job.write("{apiVersion: diloco.dev/v1alpha1, kind: DecoupledDiLoCoJob, metadata: {name: a}, "
+                  "spec: {training: {tokenBudget: 100B}, learners: {replicas: 4}}}")
+        job.flush()
+        for page in ("capacity-planning", "large-models"):
+            text = (pathlib.Path(__file__).resolve().parents[2] / f"docs/{page}.md").read_text()
+            options, shown = re.search(r"\$ diloco check job.yaml (.*)\n((?:    .*\n)+)", text).groups()
+            said = diloco(build, "check", job.name, *options.split()).splitlines()
+            stale = {line[4:] for line in shown.splitlines()} - {"...", *said}
+            check(not stale, f"{page}: {stale}")
+
+
 if __name__ == "__main__":
     main([test_options_without_effect_are_refused, test_a_manifest_is_named_in_any_way, test_help_takes_a_command,
-          test_check_sizes_a_custom_model])
+          test_check_sizes_a_custom_model, test_the_manuals_transcripts_of_check_are_current])

@@ -117,10 +117,11 @@ static void check_sample(const char *path, uint64_t parameters, int shards, int 
     begin_world(1, &(struct world){.parameters = parameters, .caps = CHART}, cJSON_Parse(document.data));
     /* This is what `diloco check` recommends. */
     const struct dl_shard_limits limits = {.memory = (uint64_t)op_quantity(DL_SIZING_MEMORY_MAX),
-                                           .volume = (uint64_t)op_quantity(DL_SIZING_VOLUME_MAX)};
+                                           .volume = (uint64_t)op_quantity(DL_SIZING_VOLUME_MAX),
+                                           .step_seconds = dl_sizing_step_seconds(parameters)};
     CU_ASSERT(dl_sizing_choose_shards(spec, parameters, &limits));
     CU_ASSERT((int)spec->syncer.shards == shards && (int)spec->sync.fragments == DL_MAX(fragments, 24));
-    const struct dl_sizing needs = dl_sizing_of(spec, parameters, spec->learners.replicas);
+    const struct dl_sizing needs = dl_sizing_of(spec, parameters, 14); /* With scavenging and a fallback. */
     CU_ASSERT_FATAL(comes_to_train((int)spec->syncer.shards));
     pass(20);
     CU_ASSERT(in_spec("sync", "fragments") == fragments && !says("Syncer") && !says("Volume"));
@@ -128,8 +129,9 @@ static void check_sample(const char *path, uint64_t parameters, int shards, int 
         const cJSON *containers = at(of_shard(&op_res_pods, "", i)->json, "spec", "containers");
         double memory = op_container_request(op_tree_named(containers, "syncer"), "memory");
         CU_ASSERT(fabs(memory - (double)needs.memory_request) <= 0x1p20 && memory <= 32 * GIB);
+        CU_ASSERT_EQUAL(op_container_request(op_tree_named(containers, "syncer"), "cpu"), 2);
         CU_ASSERT(volume_gib(i) * GIB >= (double)needs.volume_request && volume_gib(i) <= 500);
-        CU_ASSERT_EQUAL(thing_of(of_shard(&op_res_claims, "state-", i))->fragments, fragments);
+        CU_ASSERT_EQUAL(thing_of(of_shard(&op_res_claims, "state-", i))->fragments, DL_MAX(fragments, 24));
     }
     dl_spec_free(spec);
     dl_buf_release(&document);
@@ -141,9 +143,9 @@ static void test_the_cloud_samples_get_what_check_recommends(void)
     static const char *const samples[] = {"crds/samples/gke-spot.yaml", "crds/samples/eks-karpenter-spot.yaml",
                                           "crds/samples/aks-spot.yaml"};
     for (size_t i = 0; i < DL_COUNT_OF(samples); i++) {
-        check_sample(samples[i], BILLION, 1, 0);
-        check_sample(samples[i], 8 * BILLION, 3, 96);
-        check_sample(samples[i], 70 * BILLION, 28, 504);
+        check_sample(samples[i], BILLION, 2, 0);
+        check_sample(samples[i], 8 * BILLION, 15, 72);
+        check_sample(samples[i], 70 * BILLION, 32, 192);
     }
 }
 
@@ -157,15 +159,15 @@ static void test_only_what_must_change_is_replaced(void)
         {2000000, "", 1, 0, 4},
         {2000001, "", 1, 0, 4},
         {BILLION, "", 1, 1, 4},
-        {7 * BILLION, "", 3, 1, 8},
+        {7 * BILLION, "", 4, 1, 8},
         {7 * BILLION, ",'syncer':{'shards':4}", 4, 1, 4},
         {7 * BILLION, ",'syncer':{'shards':4,'storage':{'size':'400Gi'}}", 4, 0, 4},
-        {7 * BILLION, ",'syncer':{'storage':{'size':'450Gi'}}", 3, 1, 8},
+        {7 * BILLION, ",'syncer':{'storage':{'size':'450Gi'}}", 4, 1, 8},
         {7 * BILLION,
          ",'syncer':{'storage':{'size':'2Ti'},'template':{'spec':{'containers':[{'name':'syncer','resources':{'"
          "requests':"
          "{'memory':'100Gi'}}}]}}}",
-         1, 0, 4},
+         4, 1, 8},
         {7 * BILLION, ",'sync':{'fragments':8}", 8, 1, 8},
     };
     for (size_t i = 0; i < DL_COUNT_OF(rows); i++) {
@@ -181,11 +183,39 @@ static void test_only_what_must_change_is_replaced(void)
     }
 }
 
+static void add_node(const char *name, const char *zone)
+{
+    create(&op_res_nodes, name,
+           json_of("{'metadata':{'labels':{'" OP_LABEL_ZONE "':'%s'}},'status':{'conditions':[{'type':'Ready','status':"
+                   "'True','lastTransitionTime':'%s'}]}}",
+                   zone, now_text()));
+}
+
+static void test_the_syncers_move_to_the_zone_of_the_gpus(void)
+{
+    for (int i = 0; i < 16; i++) {
+        bool is_apart = i % 2 == 1, is_large = i / 2 % 2 == 1;
+        begin(is_large ? 7 * BILLION : 3000000, "");
+        add_node("n", is_apart ? "cpu-zone" : "gpu-zone");
+        add_node("gpu", "gpu-zone");
+        pass(i / 4 * 7);
+        restart_operator();
+        CU_ASSERT_FATAL(comes_to_train(is_large ? 4 : 1));
+        CU_ASSERT_EQUAL(world.sets_deleted, is_apart || is_large);
+        EACH_OBJECT(pod, &op_res_pods)
+        {
+            DL_AUTO_FREE char *text = cJSON_PrintUnformatted(at(pod->json, "spec", "affinity"));
+            CU_ASSERT(strstr(text, is_large || has_role(pod, "syncer") ? "gpu-zone" : OP_LABEL_ZONE) != NULL);
+        }
+        end();
+    }
+}
+
 static void test_the_operator_may_restart_at_any_moment(void)
 {
     begin(7 * BILLION, "");
     int turns = 0;
-    for (; !trains(3) && turns < 600; turns++) {
+    for (; !trains(4) && turns < 600; turns++) {
         pass_turns(1);
     }
     end();
@@ -193,7 +223,7 @@ static void test_the_operator_may_restart_at_any_moment(void)
         begin(7 * BILLION, "");
         pass_turns(turn);
         restart_operator();
-        CU_ASSERT(comes_to_train(3) && volume_gib(2) > 422 && world.sets_deleted == 1);
+        CU_ASSERT(comes_to_train(4) && volume_gib(3) > 316 && world.sets_deleted == 1);
         end();
     }
 }
@@ -218,7 +248,7 @@ static void test_late_requests_restarts_and_edits_overlap(void)
             }
         }
         PATCH_WITH(job(), "{'spec':{'suspend':false}}");
-        int shards = seed % 2 == 0 ? 3 : 1;
+        int shards = seed % 2 == 0 ? 4 : 1;
         if (!comes_to_train(shards) || volume_gib(0) < 181 || world.violations != 0) {
             printf("seed %d\n", (int)seed);
             CU_FAIL("the job does not train on volumes of its size");
@@ -246,7 +276,7 @@ static void test_a_model_beyond_the_limits_runs_nothing(void)
     CU_ASSERT(says("do not fit even 64 shards") && count_pods("learner") == 0);
     world.parameters = 7 * BILLION;
     replace_spec(",'activeDeadlineSeconds':100000");
-    CU_ASSERT(comes_to_train(3));
+    CU_ASSERT(comes_to_train(4));
     end();
 }
 
@@ -419,6 +449,7 @@ static void test_replacing_an_unchanged_manifest_changes_nothing(void)
 UNIT_MAIN("controller_setup",
           {"the cloud samples get what check recommends", test_the_cloud_samples_get_what_check_recommends},
           {"only what must change is replaced", test_only_what_must_change_is_replaced},
+          {"the syncers move to the zone of the GPUs", test_the_syncers_move_to_the_zone_of_the_gpus},
           {"the operator may restart at any moment", test_the_operator_may_restart_at_any_moment},
           {"late requests, restarts and edits overlap", test_late_requests_restarts_and_edits_overlap},
           {"a model beyond the limits runs nothing", test_a_model_beyond_the_limits_runs_nothing},

@@ -151,14 +151,13 @@ static void test_a_slow_disk_or_cpu_is_named(void)
     for (int i = 0; i < 30; i++) {
         sy_core_on_cpu(rig->core, (struct sy_cpu_use){.demand = 1, .cores = 0.4});
     }
-    CU_ASSERT_TRUE(is_degraded(rig, "SyncerCPUTooSlow", "it gets 0.4 cores and needs about "));
-    CU_ASSERT_TRUE(is_degraded(rig, "SyncerCPUTooSlow", "give the syncer more CPU"));
+    CU_ASSERT_TRUE(is_degraded(rig, "SyncerCPUTooSlow", " cores instead of 0.4, "));
+    CU_ASSERT_TRUE(is_degraded(rig, "SyncerCPUTooSlow", " times the tokens per step"));
     for (int i = 0; i < 30; i++) {
         sy_core_on_cpu(rig->core, (struct sy_cpu_use){.demand = 1, .cores = 4, .has_enough_cores = true});
     }
-    CU_ASSERT_TRUE(is_degraded(rig, "SyncerCPUTooSlow",
-                               "more cores would not help: raise sync.interval or the tokens per step, or start a job "
-                               "with more syncer.shards"));
+    CU_ASSERT_TRUE(is_degraded(rig, "SyncerCPUTooSlow", " times the syncer.shards"));
+    CU_ASSERT_FALSE(is_degraded(rig, "SyncerCPUTooSlow", "cores"));
     rig_free(rig);
     dl_layout_free(layout);
 }

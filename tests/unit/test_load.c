@@ -1,4 +1,6 @@
 /* Tests that the tuner tells the syncer's disk and CPU from the learners' links. */
+#include <math.h>
+
 #include "common/sizing.h"
 #include "common/spec/rule.h"
 #include "common/spec/spec.h"
@@ -131,9 +133,9 @@ static void test_the_tuner_accepts_the_load_that_sizing_recommends(void)
     for (uint32_t learners = 2; learners <= 16; learners *= 2) {
         for (uint64_t parameters = 2000000000; parameters <= 8000000000; parameters *= 2) {
             struct dl_spec sized = *spec;
-            sized.learners.replicas = learners;
+            sized.learners.replicas = sized.learners.pools[0].replicas = learners;
             CU_ASSERT_FATAL(dl_sizing_choose_shards(&sized, parameters, &limits));
-            const struct dl_exchange expected = dl_expected_exchange(&sized);
+            const struct dl_exchange expected = dl_exchange_at(&sized, 24);
             const struct sy_load load = {.tls_bytes = 1e9, .tls_seconds = 2, .threads = 1};
             struct sy_workload work = {.fragments = 2,
                                        .elements = parameters / sized.syncer.shards / DL_BLOCK * DL_BLOCK,
@@ -147,7 +149,7 @@ static void test_the_tuner_accepts_the_load_that_sizing_recommends(void)
                                             .may_mirror = true};
             }
             struct sy_tuning tuning = sy_tune(&sized.sync, &work, links, learners, plans);
-            CU_ASSERT(tuning.interval == expected.interval && plans[0].on_stream);
+            CU_ASSERT(tuning.interval == expected.interval && plans[0].on_stream && !tuning.is_overloaded);
             CU_ASSERT(plans[0].up == expected.up && plans[0].down == expected.down);
             work.shared_bytes_per_second *= 4; /* Now the links are to blame. */
             (void)sy_tune(&sized.sync, &work, links, learners, plans);
@@ -156,6 +158,48 @@ static void test_the_tuner_accepts_the_load_that_sizing_recommends(void)
         }
     }
     dl_spec_free(spec);
+}
+
+/* A shard of an 8 B model with two threads. Its links measure only their part of those, times `link_share`. */
+static struct sy_tuning tune_fleet(uint32_t learners, double shards, double step, double link_share,
+                                   struct sy_workload *work)
+{
+    static struct sy_link links[64];
+    static struct sy_link_plan plans[64];
+    struct dl_spec *spec = NULL;
+    CU_ASSERT_EQUAL_FATAL(dl_spec_parse(text, sizeof text - 1, "job", &spec, NULL, NULL), DL_OK);
+    double rate = sy_load_shared_rate(&(struct sy_load){.tls_bytes = 1e9, .tls_seconds = 2, .threads = 2}, learners);
+    *work = (struct sy_workload){.fragments = 8,
+                                 .elements = (uint64_t)(8e9 / shards) / DL_BLOCK * DL_BLOCK,
+                                 .step_seconds = step,
+                                 .interval = 24,
+                                 .shared_bytes_per_second = rate};
+    for (uint32_t i = 0; i < learners; i++) {
+        links[i] = (struct sy_link){.down_bytes_per_second = 1.2 * link_share * rate, .may_stream = true};
+    }
+    struct sy_tuning tuning = sy_tune(&spec->sync, work, links, learners, plans);
+    CU_ASSERT(!plans[0].is_too_slow || link_share < 1);
+    dl_spec_free(spec);
+    return tuning;
+}
+
+static void test_busy_syncers_are_named_and_each_remedy_helps(void)
+{
+    struct sy_workload work;
+    for (uint32_t learners = 16; learners <= 64; learners *= 2) {
+        for (int shards = 1; shards <= 6; shards++) {
+            CU_ASSERT_EQUAL(tune_fleet(learners, shards, 1, 0.1, &work).limit, SY_LIMIT_LINK);
+            const struct sy_tuning busy = tune_fleet(learners, shards, 1, 1, &work);
+            CU_ASSERT(busy.limit == SY_LIMIT_CPU && busy.is_overloaded);
+            double excess = sy_tune_cpu_interval(&work) / 24; /* The warning rounds it as follows. */
+            const struct sy_tuning helped[] = {tune_fleet(learners, shards * ceil(excess), 1, 1, &work),
+                                               tune_fleet(learners, shards, ceil(10 * excess) / 10, 1, &work),
+                                               tune_fleet((uint32_t)(learners / excess), shards, 1, 1, &work)};
+            for (size_t i = 0; i < 3; i++) {
+                CU_ASSERT(!helped[i].is_overloaded && helped[i].interval == 24 && helped[i].stream == DL_CODEC_INT4);
+            }
+        }
+    }
 }
 
 static void test_a_dip_in_bandwidth_makes_no_mirror(void)
@@ -201,7 +245,8 @@ static void test_links_do_not_slow_down_while_load_is_shed(void)
     CU_ASSERT_EQUAL(rate_after(&links, 20, 0.1, 100), 100);
 }
 
-UNIT_MAIN("load", {"a dip in bandwidth makes no mirror", test_a_dip_in_bandwidth_makes_no_mirror},
+UNIT_MAIN("load", {"busy syncers are named, and each remedy helps", test_busy_syncers_are_named_and_each_remedy_helps},
+          {"a dip in bandwidth makes no mirror", test_a_dip_in_bandwidth_makes_no_mirror},
           {"links do not slow down while load is shed", test_links_do_not_slow_down_while_load_is_shed},
           {"load is judged over an interval and without joins", test_load_is_judged_over_an_interval_and_without_joins},
           {"the tuner accepts the load that sizing recommends", test_the_tuner_accepts_the_load_that_sizing_recommends},

@@ -76,6 +76,30 @@ static void test_equal_slow_links_get_equal_shares(void)
     end(&job);
 }
 
+/* A mirror is a float32 copy of the shard. */
+static void test_mirrors_do_not_grow_with_the_fleet(void)
+{
+    for (uint32_t slow = 7; slow <= LEARNERS; slow += 3) {
+        struct job job = start("warmup: {steps: 0}", 2, false);
+        for (uint32_t n = LEARNERS - slow; n < LEARNERS; n++) {
+            sim_world_set_bandwidth(job.world, n, 2 * MBIT, 2 * MBIT);
+        }
+        run_until(&job, 500); /* Those without a mirror have joined and caught up. */
+        const struct job before = job;
+        run_until(&job, 700);
+        uint32_t mirrors = 0;
+        for (uint32_t m = 0; m < LEARNERS; m++) {
+            mirrors += sy_core_has_mirror(sim_world_core(job.world, 0), m);
+            uint64_t pushes = job.members[m].pushes_merged - before.members[m].pushes_merged;
+            printf("%llu+%llu ", (unsigned long long)before.members[m].pushes_merged, (unsigned long long)pushes);
+            CU_ASSERT(pushes > 50); /* A full link carries 100, and the stream may fill 60 % of it. */
+        }
+        printf("with %u mirrors ", mirrors);
+        CU_ASSERT(mirrors >= 4 && mirrors <= 8);
+        end(&job);
+    }
+}
+
 static void test_sites_keep_the_full_interval(void)
 {
     static const struct {
@@ -116,5 +140,6 @@ static void test_the_traffic_budget_is_kept(void)
 }
 
 UNIT_MAIN("shared_links", {"equal slow links get equal shares", test_equal_slow_links_get_equal_shares},
+          {"mirrors do not grow with the fleet", test_mirrors_do_not_grow_with_the_fleet},
           {"sites keep the full interval", test_sites_keep_the_full_interval},
           {"the traffic budget is kept", test_the_traffic_budget_is_kept})

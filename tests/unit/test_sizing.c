@@ -46,10 +46,10 @@ static struct dl_spec *spec_of(struct job job)
                  job.memory_gib);
     }
     snprintf(text, sizeof text,
-             "  sync: {fragments: %u, %s}\n  syncer: {shards: %u%s%s}\n  learners: {replicas: %u, max: 64, pools: "
+             "  sync: {fragments: %u, %s}\n  syncer: {shards: %u%s%s}\n  learners: {replicas: %u, max: %u, pools: "
              "[{name: p, template: {spec: {containers: [{name: learner, image: t, command: [x]}]}}}]}\n",
              job.fragments > 0 ? job.fragments : 24, job.sync != NULL ? job.sync : "", DL_MAX(job.shards, 1u), volume,
-             memory, job.learners > 0 ? job.learners : 4);
+             memory, job.learners > 0 ? job.learners : 4, job.learners > 0 ? job.learners : 4);
     return parse(text);
 }
 
@@ -201,7 +201,7 @@ static void test_the_built_in_model_is_known_without_sizing(void)
 static void test_the_capacity_page_has_these_figures(void)
 {
     static const struct job examples[] = {
-        {1e9, .shards = 1}, {8e9, .shards = 6}, {70e9, .shards = 8, .fragments = 384}};
+        {1e9, .shards = 1}, {8e9, .shards = 4}, {70e9, .shards = 8, .fragments = 384}};
     static const char *const rows[] = {"Memory, at least", "Memory request", "Volume", "Added to that", "Output claim"};
     DL_AUTO_FREE char *page = NULL;
     size_t size = 0;
@@ -226,27 +226,78 @@ static void test_the_capacity_page_has_these_figures(void)
     }
 }
 
-static void test_traffic_is_that_of_the_running_job(void)
+static void test_the_largest_fleet_is_counted(void)
 {
     static const struct {
-        uint32_t learners;
-        enum dl_stage stage;
-        uint32_t interval;
-        enum dl_codec codec;
-    } rows[] = {{4, DL_STAGE_AUTO, 24, DL_CODEC_INT4},        {8, DL_STAGE_AUTO, 16, DL_CODEC_INT4},
-                {16, DL_STAGE_PRETRAINING, 8, DL_CODEC_INT4}, {32, DL_STAGE_PRETRAINING, 4, DL_CODEC_INT2},
-                {32, DL_STAGE_FINE_TUNING, 4, DL_CODEC_INT4}, {32, DL_STAGE_AUTO, 4, DL_CODEC_INT4}};
-    const uint64_t parameters = UINT64_C(24) << 28;
+        const char *learners;
+        uint32_t fleet;
+    } rows[] = {{"replicas: 4", 4},
+                {"replicas: 4, max: 16", 16},
+                {"replicas: 4, max: 40", 40},
+                {"replicas: 4, max: 1024", 1024},
+                {"pools: [{name: a, replicas: 1}, {name: b, replicas: 4, scavenge: {max: 12}}]", 13},
+                {"pools: [{name: a, replicas: 1}, {name: b, replicas: 4, fallback: {pool: a, max: 2}}]", 6},
+                {"pools: [{name: a, replicas: 1, scavenge: {max: 99}}]", 16}};
+    static const double billions[] = {0.1, 1, 3, 8, 30, 70};
+    for (size_t i = 0; i < DL_COUNT_OF(rows) * DL_COUNT_OF(billions); i++) {
+        char text[200];
+        snprintf(text, sizeof text, "  learners: {%s}\n", rows[i % DL_COUNT_OF(rows)].learners);
+        struct dl_spec *spec = parse(text);
+        uint64_t parameters = (uint64_t)(1e9 * billions[i / DL_COUNT_OF(rows)]);
+        struct op_autosize sizing = {.is_enabled = true};
+        op_autosize_on_spec(&sizing, spec, true);
+        CU_ASSERT(op_autosize_choose(&sizing, &caps, parameters, true, spec, &(struct op_problem){0}));
+        CU_ASSERT_EQUAL(dl_sizing_fleet(spec), rows[i % DL_COUNT_OF(rows)].fleet);
+        double load = dl_sizing_traffic(spec, parameters, dl_sizing_step_seconds(parameters)).shard_load;
+        CU_ASSERT(load <= DL_SIZING_LOAD_MAX || (dl_sizing_fleet(spec) == 1024 && spec->syncer.shards >= 56));
+        CU_ASSERT(spec->sync.fragments <= DL_MAX(6 * spec->syncer.shards, 24u) || spec->syncer.shards == 64);
+        dl_spec_free(spec);
+    }
+}
+
+static int zone_preferences(cJSON *object, const char *path)
+{
+    DL_AUTO_FREE char *text = cJSON_PrintUnformatted(at(object, path));
+    cJSON_Delete(object);
+    return text != NULL && strstr(text, OP_LABEL_ZONE) != NULL;
+}
+
+static void test_a_templates_placement_wins_over_the_zone(void)
+{
+    static const char *const placements[] = {
+        "nodeSelector: {gpu: a}",
+        "topologySpreadConstraints: []",
+        "affinity: {podAntiAffinity: {}}",
+        "affinity: {podAffinity: {}}",
+        "affinity: {nodeAffinity: {preferredDuringSchedulingIgnoredDuringExecution: []}}",
+        "affinity: {nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: [{}, {}]}}}"};
+    static const struct dl_zone zones[] = {{false, ""}, {true, ""}, {true, "b"}};
+    for (size_t i = 0; i < 3 * DL_COUNT_OF(placements); i++) {
+        char text[512];
+        snprintf(text, sizeof text,
+                 "  syncer: {template: {spec: {%s}}}\n  learners: {pools: [{name: p, replicas: 1, template: {spec: "
+                 "{%s}}}]}\n",
+                 placements[i / 3], placements[i / 3]);
+        struct dl_spec *spec = parse(text);
+        uint64_t revision = op_pod_revision(spec, OP_LEARNER, 0);
+        spec->zone = zones[i % 3];
+        int expected = i == 1 || i == 2;
+        CU_ASSERT_EQUAL(zone_preferences(pod_of(spec, OP_LEARNER, 0), "spec.affinity"), expected);
+        CU_ASSERT_EQUAL(zone_preferences(part_of(spec, OP_OWNED_SET, 1), "spec.template.spec.affinity"), expected);
+        CU_ASSERT_EQUAL(op_pod_revision(spec, OP_LEARNER, 0), revision);
+        dl_spec_free(spec);
+    }
+}
+
+static void test_traffic_is_that_of_the_full_interval(void)
+{
+    const uint64_t parameters = UINT64_C(24) << 28, bytes = dl_codec_bytes(DL_CODEC_INT4, parameters);
     struct dl_spec *spec = spec_of((struct job){(double)parameters, .shards = 12});
-    snprintf(spec->training.initial_weights, sizeof spec->training.initial_weights, "base"); /* So the stage is open. */
-    for (size_t i = 0; i < DL_COUNT_OF(rows); i++) {
-        spec->learners.replicas = rows[i].learners;
-        spec->training.stage = rows[i].stage;
+    for (spec->learners.max = 4; spec->learners.max <= 32; spec->learners.max *= 2) {
         const struct dl_traffic traffic = dl_sizing_traffic(spec, parameters, 1);
-        uint64_t bytes = dl_codec_bytes(rows[i].codec, parameters);
-        double cores = 2 * (double)bytes * 2e-9 / rows[i].interval;
-        CU_ASSERT(traffic.interval == rows[i].interval && traffic.up == bytes && traffic.down == bytes);
-        CU_ASSERT_DOUBLE_EQUAL(traffic.shard_load, cores * rows[i].learners / 12, 1e-9);
+        double cores = 2 * (double)bytes * 2e-9 / 24;
+        CU_ASSERT(traffic.up == bytes && traffic.down == bytes);
+        CU_ASSERT_DOUBLE_EQUAL(traffic.shard_load, cores * spec->learners.max / 12, 1e-9);
         CU_ASSERT_DOUBLE_EQUAL(traffic.learner_load, cores * 2 / 12, 1e-9);
     }
     dl_spec_free(spec);
@@ -268,5 +319,7 @@ UNIT_MAIN("sizing", {"every job fits or gets advice that works", test_every_job_
           {"only what is omitted is filled in", test_only_what_is_omitted_is_filled_in},
           {"the built-in model is known without sizing", test_the_built_in_model_is_known_without_sizing},
           {"volumes have room for a saved model", test_volumes_have_room_for_a_saved_model},
-          {"traffic is that of the running job", test_traffic_is_that_of_the_running_job},
+          {"traffic is that of the full interval", test_traffic_is_that_of_the_full_interval},
+          {"the largest fleet is counted", test_the_largest_fleet_is_counted},
+          {"a template's placement wins over the zone", test_a_templates_placement_wins_over_the_zone},
           {"the capacity page has these figures", test_the_capacity_page_has_these_figures})

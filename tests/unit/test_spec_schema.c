@@ -77,7 +77,7 @@ static void check_field(const struct dl_node *schema, const struct dl_field *fie
     const struct dl_node *preset = dl_node_get(node, "default");
     bool is_open = field->preset == NULL || dl_field_is_tunable(field) ||
                    strcmp(field->path, "learners.replicas") == 0 || strcmp(field->path, "syncer.shards") == 0 ||
-                   strcmp(field->path, "syncer.storage.size") == 0;
+                   strcmp(field->path, "learners.max") == 0 || strcmp(field->path, "syncer.storage.size") == 0;
     CU_ASSERT_EQUAL(preset == NULL, is_open);
     if (preset != NULL && field->preset != NULL && is_number) {
         CU_ASSERT_DOUBLE_EQUAL(strtod(text_of(node, "default"), NULL), strtod(field->preset, NULL), 0);

@@ -182,7 +182,7 @@ static void schedule_pod(struct object *pod)
         PATCH_WITH(claim, "{'spec':{'volumeName':'v'},'status':{'capacity':{'storage':'%.0f'}}}",
                    thing_of(claim)->bytes);
     }
-    PATCH_WITH(pod, "{'spec':{'nodeName':'n'},'status':{'conditions':[]}}");
+    PATCH_WITH(pod, "{'spec':{'nodeName':'%s'},'status':{'conditions':[]}}", claim != NULL ? "n" : "gpu");
 }
 
 /* --- containers --- */
