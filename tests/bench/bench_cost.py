@@ -84,6 +84,7 @@ def memory(build: pathlib.Path) -> Figures:
         with sleepers(build, count, 10**7, 2, limited(build, link=2e6 / 8)) as e:
             time.sleep(120)
             check(report(e)["round"] > 24, "too few rounds")
+            print({name: value for name, value in e.metrics().items() if "peak" in name}, flush=True)
             return peak_bytes(e.processes["syncer-0"].pid) / 2**20
 
     with concurrent.futures.ThreadPoolExecutor() as pool:  # Most of the time goes into waiting for the links.

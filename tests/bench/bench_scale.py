@@ -4,25 +4,28 @@
 The model is smaller, and scale_costs.c makes each byte as much more expensive, so times are those of the full size.
 Merging and the learners' own arithmetic are free. Figures go to build/results/scale.json."""
 import argparse
+import contextlib
 import dataclasses
 import json
+import os
 import pathlib
 import re
 import statistics
 import subprocess
-import tempfile
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from figures import note
 from sleeping import Ensemble, manifest, start_tool
 
-LEARNERS, REPEATS, SMALL_PARAMETERS = 8, 3, 2**24
-TLS_SECONDS_PER_GB, SCATTER_SECONDS_PER_GB, DISK_GB_PER_SECOND = 2.0, 0.43, 0.125
+REPEATS, SMALL_PARAMETERS = 3, 2**24
+TLS_SECONDS_PER_GB, GLOO_SECONDS_PER_GB, DISK_GB_PER_SECOND = 2.0, 0.43, 0.125
+CONNECTION_SECONDS_PER_GB = 8 / 5  # EC2 limits a connection to 5 Gbit/s.
 LEARNER_CORES, SYNCER_CORES = 8, 2
-STEPS, STEP_TOKENS = 560, 65536  # Each learner takes so many. The warm-up is a share of them.
-SETTLING_INTERVALS, WATCHED_INTERVALS = 2, 3  # The latter before the join, and again after it.
+WARMUP_STEPS, WINDOW_STEPS = 60, 72
+GPU_PRICE, CORE_PRICE, MEMORY_PRICE, DISK_PRICE = 2.25, 0.033, 0.00375, 0.08 / 730  # Dollars an hour; sizes in GiB.
 
 
 @dataclasses.dataclass(frozen=True)
@@ -30,76 +33,111 @@ class Model:
     name: str
     parameters: float
     step_seconds: float  # A run takes 1 s for it, and everything else is shortened alike.
-    runs_at_once: int  # The processes mostly sleep, but must never wait for one of two real cores.
+    fleets: tuple[int, ...]  # The job starts with the first number of learners, and scavenges the others.
+    ranks: int
+    imbalance: float  # The largest part of a fragment on one rank, over the average part.
 
 
 @dataclasses.dataclass(frozen=True)
-class Advice:
+class Sizes:
     job: dict[str, Any]
-    interval: int
-    memory_bytes: float
+    fragments: int
+    memory_gib: float
+    volume_gib: float
 
 
 @dataclasses.dataclass(frozen=True)
 class Run:
     join_seconds: float
-    longest_interval: int
-    codecs: set[str]
+    longest_interval: float
+    merged: float
+    bits: int
 
 
-MODELS = Model("8b", 8e9, 1, runs_at_once=3), Model("70b", 70e9, 5, runs_at_once=1)
+MODELS = Model("8b", 8e9, 1, (4, 8, 12, 16), 8, 1.1), Model("70b", 70e9, 5, (8,), 64, 3.8)
 
 
 def check(build: pathlib.Path, job: dict[str, Any], model: Model) -> str:
-    with tempfile.NamedTemporaryFile("w", suffix=".yaml") as file:
-        json.dump(job, file)
-        file.flush()
-        command = [str(build / "bin/diloco"), "check", file.name, "--parameters", f"{model.parameters:.0f}",
-                   "--step", f"{model.step_seconds}s"]
-        return subprocess.run(command, capture_output=True, text=True, check=True, timeout=600).stdout
+    command = [str(build / "bin/diloco"), "check", "-", "--parameters", f"{model.parameters:.0f}"]
+    return subprocess.run(command, input=json.dumps(job), capture_output=True, text=True, check=True).stdout
 
 
-def advise(build: pathlib.Path, model: Model) -> Advice:
-    """Return the job with the sizes that `diloco check` recommends. Noise is no model, so the stage is declared."""
+def size(build: pathlib.Path, model: Model, shards: int | None) -> Sizes:
+    """Return the job as the operator sizes it. Noise is no model, so the stage is declared."""
     job = manifest("unused")
-    job["spec"] = {"training": {"tokenBudget": LEARNERS * STEPS * STEP_TOKENS, "stage": "pretraining"},
-                   "learners": {"replicas": LEARNERS}}
-    text = check(build, job, model)
-    job["spec"]["syncer"] = {"shards": int(re.findall(r"syncer.shards: (\d+)", text)[0])}
-    if fragments := re.findall(r"sync.fragments: (\d+)", text):
-        job["spec"]["sync"] = {"fragments": int(fragments[0])}
-    return Advice(job, int(re.findall(r"^budget .*every (\d+) steps", text, re.MULTILINE)[0]),
-                  float(re.findall(r"each syncer then +([\d.]+) GiB", text)[0]) * 2**30)
+    pool = {"name": "spot", "replicas": model.fleets[0], "scavenge": {"max": model.fleets[-1]}}
+    job["spec"] = {"training": {"tokenBudget": "1T", "stage": "pretraining"}, "learners": {"pools": [pool]},
+                   "sync": {"warmup": {"steps": WARMUP_STEPS}}}
+    chosen, fragments = re.findall(r"operator chooses syncer.shards: (\d+)(?:, sync.fragments: (\d+))?",
+                                   check(build, job, model))[0]
+    job["spec"]["syncer"] = {"shards": shards or int(chosen)}
+    job["spec"]["sync"]["fragments"] = int(fragments or 24)
+    memory, volume = re.findall(r"([\d.]+) GiB of memory, a volume of ([\d.]+)", check(build, job, model))[0]
+    return Sizes(job, int(fragments or 24), float(memory), float(volume))
+
+
+def cost_share(model: Model, sizes: Sizes) -> float:
+    each = SYNCER_CORES * CORE_PRICE + sizes.memory_gib * MEMORY_PRICE + sizes.volume_gib * DISK_PRICE
+    return float(sizes.job["spec"]["syncer"]["shards"] * each / (model.fleets[-1] * model.ranks * GPU_PRICE))
 
 
 class Job:
-    def __init__(self, e: Ensemble, model: Model, advice: Advice, library: pathlib.Path) -> None:
-        self.e = e
+    def __init__(self, e: Ensemble, model: Model, sizes: Sizes, library: pathlib.Path) -> None:
+        self.e, self.fragments, self.learners = e, sizes.fragments, 0
         scale = model.parameters / SMALL_PARAMETERS
-        self.per_byte = 1e-9 * scale / model.step_seconds  # Converts seconds per GB of the real model.
-        self.costs = ("env", f"LD_PRELOAD={library}", f"TLS_SECONDS={TLS_SECONDS_PER_GB * self.per_byte}")
+        per_byte = 1e-9 * scale / model.step_seconds  # Converts seconds per GB of the real model.
+        # Rank 0 serves all ranks at once, so its CPU or the busiest rank's connection is the limit.
+        self.gloo = per_byte * max(GLOO_SECONDS_PER_GB, CONNECTION_SECONDS_PER_GB * model.imbalance / model.ranks)
+        self.costs = ("env", f"LD_PRELOAD={library}", f"TLS_SECONDS={TLS_SECONDS_PER_GB * per_byte}",
+                      f"CONNECTION_SECONDS={CONNECTION_SECONDS_PER_GB * per_byte}")
         for shard in range(e.shards):
             e.start_syncer(shard, timeout=120, prefix=(
-                *self.costs, f"DISK_SECONDS={self.per_byte / DISK_GB_PER_SECOND}", f"PROCESSORS={SYNCER_CORES}",
-                f"MEMORY_BYTES={advice.memory_bytes / scale}"))
-        for learner in range(LEARNERS):
-            self.start_learner(learner)
+                *self.costs, f"DISK_SECONDS={per_byte / DISK_GB_PER_SECOND}", f"PROCESSORS={SYNCER_CORES}",
+                f"MEMORY_BYTES={sizes.memory_gib * 2**30 / scale}"))
 
     def start_learner(self, learner: int) -> None:
-        start_tool(self.e, f"learner-{learner}", "weightless", learner, SMALL_PARAMETERS, 1,
-                   SCATTER_SECONDS_PER_GB * self.per_byte, prefix=(*self.costs, f"PROCESSORS={LEARNER_CORES}"))
+        start_tool(self.e, f"learner-{learner}", "weightless", learner, SMALL_PARAMETERS, 1, self.gloo,
+                   prefix=(*self.costs, f"PROCESSORS={LEARNER_CORES}"))
 
-    def plans(self, shard: int) -> list[tuple[str, str, str, str]]:
-        """Return every change of a learner's interval and codecs so far."""
-        return re.findall(r"tuned learner=(\d+) interval=(\d+) \S+ up=(\w+) down=(\w+)", self.e.log(f"syncer-{shard}"))
+    def grow(self, learners: int) -> None:
+        for learner in range(self.learners, learners):
+            self.start_learner(learner)
+        self.learners = learners
+        self.e.wait(lambda: all(self.e.learner(one)["step"] > 0 for one in range(learners)), 1200, "all", every=2)
 
-    def plans_since(self, shard: int, start: int) -> list[tuple[str, str, str, str]]:
+    def statuses(self) -> list[dict[str, Any]]:
+        return [json.loads(self.e.get("/status", shard, 60)) for shard in range(self.e.shards)]
+
+    def progress(self) -> dict[int, tuple[float, int]]:
+        """Return the steps and the merged pushes of each connected learner."""
+        rows = [row for status in self.statuses() for row in status["learners"] if row["state"] == "connected"]
+        own = {one: [row for row in rows if row["learner"] == one] for one in range(self.learners)}
+        return {one: (statistics.mean(row["step"] for row in its), sum(row["pushesMerged"] for row in its))
+                for one, its in own.items()}
+
+    @contextlib.contextmanager
+    def window(self, learners: int, intervals: list[float]) -> Iterator[None]:
+        """Append the most steps per merged push of a fragment that any of the first `learners` takes meanwhile."""
+        before, end = self.progress(), time.monotonic() + WINDOW_STEPS
+        yield
+        time.sleep(max(end - time.monotonic(), 0))
+        after, status = self.progress(), self.e.status()
+        intervals.append(max((after[one][0] - before[one][0]) * self.fragments / max(after[one][1] - before[one][1], 1)
+                             for one in range(learners)))
+        print(f"{self.learners} learners: interval {intervals[-1]:.1f}, load {os.getloadavg()[0]:.1f}",
+              status["tuning"], status.get("warning") or "", flush=True)
+
+    def plans(self, shard: int) -> list[tuple[str, str, str]]:
+        """Return the learner and the codecs of every plan so far."""
+        return re.findall(r"tuned learner=(\d+) \S+ \S+ up=(\w+) down=(\w+)", self.e.log(f"syncer-{shard}"))
+
+    def plans_since(self, shard: int, start: int) -> list[tuple[str, str, str]]:
         plans = self.plans(shard)
         return [*{plan[0]: plan for plan in plans[:start]}.values(), *plans[start:]]
 
     def replace_learner(self) -> float:
         """Return the seconds from the new process's start to its first merged push."""
-        e, learner = self.e, LEARNERS - 1
+        e, learner = self.e, self.learners - 1
         e.processes[f"learner-{learner}"].kill()
         e.wait_exit(f"learner-{learner}", 60, code=None)
         old = [e.learner(learner, shard)["admission"] for shard in range(e.shards)]
@@ -110,27 +148,31 @@ class Job:
             row = e.learner(learner, shard)
             return bool(row["admission"] > old[shard] and row["pushesMerged"] > 0)
 
-        e.wait(lambda: (row := e.learner(learner))["admission"] > old[0] and row["step"] > 0, 200, "its first step",
+        e.wait(lambda: (row := e.learner(learner))["admission"] > old[0] and row["step"] > 0, 600, "its first step",
                every=0.25)
-        e.wait(lambda: any(map(has_merged, range(e.shards))), 60, "its first merged push", every=0.25)
+        e.wait(lambda: any(map(has_merged, range(e.shards))), 200, "its first merged push", every=0.25)
         return time.monotonic() - began
 
 
-def measure(build: pathlib.Path, model: Model, advice: Advice, library: pathlib.Path) -> Run:
-    with Ensemble(build, advice.job, text=False, tls=True) as e:
-        job = Job(e, model, advice, library)
+def measure(build: pathlib.Path, model: Model, sizes: Sizes, library: pathlib.Path) -> Run:
+    intervals: list[float] = []
+    with Ensemble(build, sizes.job, text=False, tls=True) as e:
+        job = Job(e, model, sizes, library)
+        job.grow(model.fleets[0])
         e.wait(lambda: all(e.status(shard)["phase"] == "Training" for shard in range(e.shards)), 1200, "the warm-up",
                every=5)
-        time.sleep(SETTLING_INTERVALS * advice.interval)
+        time.sleep(WINDOW_STEPS / 3)
         starts = [len(job.plans(shard)) for shard in range(e.shards)]
-        time.sleep(WATCHED_INTERVALS * advice.interval)
-        seconds = model.step_seconds * job.replace_learner()
-        time.sleep(WATCHED_INTERVALS * advice.interval)
+        for learners in (*model.fleets[1:], model.fleets[-1]):
+            with job.window(job.learners, intervals):
+                job.grow(learners)
+        with job.window(job.learners - 1, intervals):
+            seconds = model.step_seconds * job.replace_learner()
         plans = [plan for shard, start in enumerate(starts) for plan in job.plans_since(shard, start)]
-    intervals, codecs = [int(plan[1]) for plan in plans], {codec for plan in plans for codec in plan[2:]}
-    print(f"{model.name}: {e.shards} shards, join in {seconds:.1f} s, intervals {min(intervals)} to {max(intervals)} "
-          f"of {advice.interval} announced, codecs {' '.join(sorted(codecs))}", flush=True)
-    return Run(seconds, max(intervals), codecs)
+        coarse = sum("int2" in plan for plan in plans)
+        run = Run(seconds, max(intervals), min(one["mergedShare"] for one in job.statuses()), 2 if coarse else 4)
+        print(f"{model.name}: {e.shards} shards, {run}; {coarse} of {len(plans)} plans at 2 bits", flush=True)
+    return run
 
 
 def figure(name: str, values: list[float], unit: str) -> dict[str, Any]:
@@ -150,17 +192,24 @@ def build_costs(build: pathlib.Path) -> pathlib.Path:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--build", type=pathlib.Path, default=pathlib.Path("build/release"))
-    build = parser.parse_args().build
-    library = build_costs(build)
-    for model in MODELS:
-        advice = advise(build, model)
-        with ThreadPoolExecutor(model.runs_at_once) as pool:
-            started = [pool.submit(measure, build, model, advice, library) for _ in range(REPEATS)]
+    parser.add_argument("--model", choices=[model.name for model in MODELS], help="run only this one")
+    parser.add_argument("--shards", type=int, help="one run with these in place of the operator's; stores nothing")
+    parser.add_argument("--at-once", type=int, default=1, help="runs side by side; none may wait for a real core")
+    options = parser.parse_args()
+    build, library = options.build, build_costs(options.build)
+    for model in (model for model in MODELS if options.model in (None, model.name)):
+        sizes = size(build, model, options.shards)
+        if options.shards:
+            measure(build, model, sizes, library)
+            continue
+        with ThreadPoolExecutor(options.at_once) as pool:
+            started = [pool.submit(measure, build, model, sizes, library) for _ in range(REPEATS)]
         runs = [run.result() for run in started]
-        figures = [figure(f"join_{model.name}", [run.join_seconds for run in runs], "s"),
-                   figure(f"interval_{model.name}", [run.longest_interval / advice.interval for run in runs], "times"),
-                   figure(f"bits_{model.name}", [2 if "int2" in run.codecs else 4 for run in runs], "bits")]
-        note(build, "scale", figures)
+        note(build, "scale", [figure(f"join_{model.name}", [run.join_seconds for run in runs], "s"),
+                              figure(f"fleet_interval_{model.name}", [run.longest_interval for run in runs], "steps"),
+                              figure(f"merged_{model.name}", [run.merged for run in runs], "of tokens"),
+                              figure(f"bits_{model.name}", [run.bits for run in runs], "bits"),
+                              figure(f"syncer_cost_{model.name}", [cost_share(model, sizes)], "times")])
 
 
 if __name__ == "__main__":

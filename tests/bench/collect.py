@@ -13,6 +13,7 @@ import json
 import os
 import pathlib
 import platform
+import re
 import subprocess
 import sys
 
@@ -104,7 +105,9 @@ goals("page_memory", "<=", 1.0, "memory of that page, to 200 MB")
 goals("outer_step_cpu", "<=", 0.85, "CPU time of an outer step, to that of DiLoCo's over Gloo")
 goals("join_8b", "<=", 40, "scale model, 8 B at steps of 1 s: seconds to a joiner's first merged push")
 goals("join_70b", "<=", 160, "scale model, 70 B at steps of 5 s: the same, with rank 0's scatter")
-goals("interval_8b", "<=", 1.25, "scale model, 8 B: the longest interval through a join, to the announced one")
+goals("fleet_interval_8b", "<=", 30, "scale model, 8 B: the longest achieved interval from 4 to 16 learners")
+goals("merged_8b", ">=", 0.98, "scale model, 8 B: the merged share of that job")
+goals("syncer_cost_8b", "<=", 0.02, "the price of that job's syncers, to that of its GPUs at full size")
 goals("bits_8b", ">=", 4, "scale model, 8 B: the fewest bits per parameter meanwhile, in either direction")
 goals("kernels_8b", "<=", 400, "8 B on eight GPUs: the exchange's kernels per step on the busiest rank")
 goals("state_store_rate", ">=", 0.7, "scale model: storing optimizer state, to the sum of four volumes' rates")
@@ -144,6 +147,12 @@ def machine():
     return f"{len(os.sched_getaffinity(0))} {model.replace('(R)', '').replace(' Processor', '')} cores"
 
 
+def previous_release() -> str:
+    """The release before the changelog's newest section. Figures that were stored after it are current."""
+    changelog = (pathlib.Path(__file__).resolve().parents[2] / "CHANGELOG.md").read_text(encoding="utf-8")
+    return str(re.findall(r"^## (\S+)", changelog, re.M)[1])
+
+
 def is_figure(entry):
     return isinstance(entry, dict) and isinstance(entry.get("name"), str) and isinstance(entry.get("value"), (int, float))
 
@@ -173,7 +182,7 @@ def more_is_better(entry, key, figures):
     if key == "ratio" and (known := GOALS.get(entry["name"]) or UNBOUNDED.get(entry["name"])):
         return known[0] == ">="
     measured = figures.get(entry["ratio_to"], entry) if key == "ratio" else entry
-    return measured["unit"].startswith(RATES)
+    return measured["unit"].startswith(RATES) and not entry["name"].endswith("_waited")
 
 
 def link_headlines(figures, rows, connected):
@@ -253,7 +262,8 @@ def store(figures, path):
     commit = subprocess.run(["git", "rev-parse", "--short=7", "HEAD"], cwd=pathlib.Path(__file__).parent,
                             capture_output=True, text=True, check=False).stdout.strip() or "unknown"
     kept = json.loads(path.read_text(encoding="utf-8"))["figures"] if path.exists() else {}
-    kept |= {name: {**entry, "commit": commit, "machine": machine()} for name, entry in figures.items()}
+    kept |= {name: {**entry, "commit": commit, "machine": machine(), "after": previous_release()}
+             for name, entry in figures.items()}
     baseline = {"date": date, "figures": dict(sorted(kept.items()))}
     path.write_text(json.dumps(baseline, indent=1) + "\n", encoding="utf-8")
     print(f"baseline: {len(figures)} new figures in {path}")

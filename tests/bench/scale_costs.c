@@ -2,7 +2,7 @@
  *
  * Each byte through TLS keeps its thread asleep for TLS_SECONDS, which is reported as that thread's CPU time. Each
  * byte of a fragment file or an upload takes DISK_SECONDS. MEMORY_BYTES and PROCESSORS replace the machine's.
- * Merging stays free. */
+ * No connection takes less than CONNECTION_SECONDS for a byte. Merging stays free. */
 #include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -63,7 +63,8 @@ static int charge(int result, const size_t *bytes)
         double seconds = setting("TLS_SECONDS") * (double)*bytes;
         thread_seconds += seconds;
         process_ns += (long long)(1e9 * seconds);
-        spend(seconds);
+        double wire = setting("CONNECTION_SECONDS") * (double)*bytes; /* A connection has one thread at a time. */
+        spend(seconds > wire ? seconds : wire);
     }
     return result;
 }

@@ -1,14 +1,16 @@
-/* weightless LEARNER PARAMETERS STEP-SECONDS [SCATTER-SECONDS]: a learner that holds no weights, so that a syncer
+/* weightless LEARNER PARAMETERS STEP-SECONDS [GLOO-SECONDS]: a learner that holds no weights, so that a syncer
  * of a large model can be measured on one machine. It sleeps instead of computing, pushes the same noise in every
- * round and ignores updates, except that each byte of a whole fragment takes SCATTER-SECONDS. Reads DILOCO_JOB,
+ * round and ignores updates, except that each byte to or from its ranks takes GLOO-SECONDS. Reads DILOCO_JOB,
  * DILOCO_ENDPOINTS and DILOCO_TOKEN. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
+#include "common/clock.h"
 #include "common/hash/rng.h"
 #include "common/mem.h"
+#include "common/spec/spec.h"
 #include "worker/link/diloco.h"
 
 enum { WIDTH = 2048, TOKENS = 65536, SEQUENCES = 8, NOISE_BLOCKS = 256, CODECS = DILOCO_INT2 + 1 };
@@ -16,7 +18,8 @@ enum { WIDTH = 2048, TOKENS = 65536, SEQUENCES = 8, NOISE_BLOCKS = 256, CODECS =
 /* Repeated to fill a fragment. */
 static uint8_t weights[CODECS][NOISE_BLOCKS * DILOCO_BLOCK * sizeof(float)];
 static uint8_t pushes[CODECS][sizeof weights[0]];
-static double scatter_seconds;
+static double gloo_seconds;
+static _Atomic int64_t done_ns[DL_SPEC_FRAGMENTS_MAX]; /* When the transfer of each fragment ends. */
 static const size_t block_bytes[CODECS] = {1024, 512, 260, 132, 68};
 
 /* A third of a push is the same on all learners. */
@@ -38,9 +41,18 @@ static int draw_noise(uint64_t learner, struct diloco_error *error)
     return rc;
 }
 
-static int begin(void *context, const struct diloco_task *task)
+static int wait_for(void *context, uint32_t fragment)
 {
     (void)context;
+    int64_t left_ns = done_ns[fragment] - dl_now_ns();
+    usleep(left_ns > 0 ? (useconds_t)(left_ns / 1000) : 0);
+    return 0;
+}
+
+/* As in the Python package, transfers take turns, and run beside training where the task allows it. */
+static int begin(void *context, const struct diloco_task *task)
+{
+    static int64_t busy_ns;
     if (task->kind == DILOCO_TASK_PUSH || task->kind == DILOCO_TASK_READ) {
         const uint8_t *noise = task->kind == DILOCO_TASK_PUSH ? pushes[task->codec] : weights[task->codec];
         size_t period = NOISE_BLOCKS * block_bytes[task->codec];
@@ -48,17 +60,16 @@ static int begin(void *context, const struct diloco_task *task)
             memcpy((uint8_t *)task->bytes + at, noise, DL_MIN(period, task->size - at));
         }
     }
-    if (task->kind == DILOCO_TASK_STAGE && (task->flags & DILOCO_TASK_DIFFERENCE) == 0) {
-        usleep((useconds_t)(1e6 * scatter_seconds * (double)task->size));
+    if (gloo_seconds == 0 || task->bytes == NULL) {
+        return DILOCO_COPIED;
     }
+    int64_t now_ns = dl_now_ns();
+    done_ns[task->fragment] = busy_ns = DL_MAX(busy_ns, now_ns) + (int64_t)(1e9 * gloo_seconds * (double)task->size);
+    if ((task->flags & DILOCO_TASK_OVERLAPS) != 0) {
+        return DILOCO_COPYING;
+    }
+    (void)wait_for(context, task->fragment);
     return DILOCO_COPIED;
-}
-
-static int wait_for(void *context, uint32_t fragment)
-{
-    (void)context;
-    (void)fragment;
-    return 0;
 }
 
 static void print(void *context, int level, const char *line)
@@ -87,10 +98,10 @@ static int join(struct diloco *d, uint64_t parameters, struct diloco_info *info,
 int main(int argc, char **argv)
 {
     if (argc != 4 && argc != 5) {
-        fprintf(stderr, "usage: weightless LEARNER PARAMETERS STEP-SECONDS [SCATTER-SECONDS]\n");
+        fprintf(stderr, "usage: weightless LEARNER PARAMETERS STEP-SECONDS [GLOO-SECONDS]\n");
         return 2;
     }
-    scatter_seconds = argc == 5 ? strtod(argv[4], NULL) : 0;
+    gloo_seconds = argc == 5 ? strtod(argv[4], NULL) : 0;
     const struct diloco_options options = {.struct_size = sizeof options,
                                            .info_size = sizeof(struct diloco_info),
                                            .job = secure_getenv("DILOCO_JOB"),
