@@ -64,9 +64,8 @@ def test_each_script_gets_its_warnings(build):
         script()
 
     missing = []
-    for script, texts, budget, learners, ranks, starts in SCRIPTS:
-        with Job(build, budget, learners, quorum=1, mode="synchronous", apply="rebase", interval=1,
-                 overlap=0) as job:
+    for script, texts, budget, learners, ranks, starts, sync in SCRIPTS:
+        with Job(build, budget, learners, **sync) as job:
             for start in range(starts):
                 job.fork_learner(f"l{start}", start, functools.partial(run, script), ranks)
                 job.result(f"l{start}.0")

@@ -18,12 +18,13 @@ from diloco._trainers import decisions, lightning_best, trainer_best
 from torch.optim import lr_scheduler
 
 SCRIPTS = []
+LOCKSTEP = {"quorum": 1, "mode": "synchronous", "apply": "rebase", "interval": 1, "overlap": 0}
 BUDGET = idioms.EPOCHS * idioms.ITEMS
 
 
-def warns(*texts, budget=200, learners=1, ranks=1, starts=1):
+def warns(*texts, budget=200, learners=1, ranks=1, starts=1, sync=LOCKSTEP):
     """The script runs `starts` times in a row, as the only one of the job's `learners`."""
-    return lambda script: SCRIPTS.append((script, texts, budget, learners, ranks, starts))
+    return lambda script: SCRIPTS.append((script, texts, budget, learners, ranks, starts, sync))
 
 
 def train(model=None, make=torch.optim.AdamW, each=lambda *_: None, steps=10**6, **options):
@@ -166,9 +167,9 @@ def unknown_sharding():
     diloco.learner.data_parallel_size(model)
 
 
-@warns("weights are offloaded")
+@warns("weights are offloaded", budget=2000, sync={})
 def offloaded_weights():
-    train(torch.nn.Linear(4, 64), lambda own: torch.optim.AdamW(own, 0.1),
+    train(torch.nn.Sequential(*(torch.nn.Linear(n, 64) for n in (4, 64, 64))), torch.optim.AdamW,
           lambda learner, _: vars(learner._exchange).update(_warns_of_offload=True))
 
 
