@@ -273,7 +273,7 @@ static void explain_obstacle(const struct dl_spec *spec, uint64_t parameters, bo
 bool op_autosize_choose(const struct op_autosize *sizing, const struct op_autosize_caps *caps, uint64_t parameters,
                         bool may_split, struct dl_spec *spec, struct op_problem *obstacle)
 {
-    /* A size that the job sets may save shards, if fewer carry the load. A small one adds none, because it can be raised later. */
+    /* A size that the job sets may save shards. A small one adds none, because it can be raised later. */
     const struct room most = {
         fmax(caps->memory_bytes, op_syncer_memory(spec)),
         fmax(floor(caps->volume_bytes / GIB) * GIB, sizing->omits_volume ? 0 : sizing->written_bytes)};

@@ -57,8 +57,8 @@ bool op_autosize_choose(const struct op_autosize *sizing, const struct op_autosi
 bool op_autosize_grow_relay(struct op_autosize *sizing, const struct op_autosize_caps *caps, const struct dl_spec *spec,
                             struct dl_relay_load load);
 
-/* Completes the syncers' template, volume size and zone in `spec`. `range_violations` is as in admission.h. Returns false
- * for lack of memory. A relay's pods become the spec's shards. */
+/* Completes the syncers' template, volume and zone in `spec`. `range_violations` is as in admission.h. Returns
+ * false for lack of memory. A relay's pods become the spec's shards. */
 bool op_autosize_apply(const struct op_autosize *sizing, const struct op_autosize_caps *caps, uint32_t range_violations,
                        struct dl_spec *spec);
 

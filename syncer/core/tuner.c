@@ -320,7 +320,7 @@ static struct sy_tuning plan_job(const struct dl_sync_spec *sync, const struct s
     return tuning;
 }
 
-/* Bytes to and from other zones and sites in one interval. A learner on the stream also needs the deltas of skipped rounds.
+/* Billed bytes in one interval. A learner on the stream also needs the deltas of skipped rounds.
  * Learners whose pushes a relay adds up share those deltas too. */
 static double site_bytes(const struct sy_workload *work, const struct sy_link *links, const struct sy_link_plan *plans,
                          uint32_t count)

@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Traffic between zones is billed: it keeps the full interval, counts toward the budget and shows in the status."""
+"""Traffic between zones is billed: it counts toward the budget and shows in the status."""
 import contextlib
 
 from lib.ensemble import Ensemble, check, main, manifest
 
-LEARNERS = 8  # In one zone they get an interval of 16.
+LEARNERS = 3
 
 
 @contextlib.contextmanager
@@ -27,20 +27,18 @@ def billed(e):
 
 
 def test_the_budget_covers_a_zone_without_the_syncer(build):
-    with running(build, "a", "b", trafficBudget=1) as e:
+    with running(build, "a", "b", trafficBudget=0.1) as e:
         e.wait(lambda: e.status()["tuning"].get("limit") == "budget", 60, "the budget's interval")
         check(billed(e) == "b", e.status())
 
 
-def test_only_traffic_between_zones_keeps_the_full_interval(build):
+def test_only_traffic_between_zones_is_billed(build):
     for own, zones, label, expected in (("a", "a", "", ""), ("a", "abc", "", "bc"), ("a", "b", "", "b"),
                                         ("", "a", "", ""), ("", "ab", "", "ab"), ("a", [""], "", ""),
                                         ("a", "ax", "x", "")):
         with running(build, own, zones, label) as e:
             check(billed(e) == expected, f"{own}, {zones}: {e.status()}")
-            interval = 24 if expected else 16
-            e.wait(lambda e=e, interval=interval: e.status()["tuning"]["interval"] == interval, 60, f"{own}, {zones}")
 
 
 if __name__ == "__main__":
-    main([test_the_budget_covers_a_zone_without_the_syncer, test_only_traffic_between_zones_keeps_the_full_interval])
+    main([test_the_budget_covers_a_zone_without_the_syncer, test_only_traffic_between_zones_is_billed])

@@ -115,7 +115,7 @@ static void test_syncers_are_sized_once_for_the_reported_model(void)
     w.options.render.caps.memory_bytes = 0x1p32;
     restart(&w);
     UNTIL(&w, says(&w, "Degraded", "True/SyncerTooSmall") && contains(&w, SET, "4096Mi"));
-    CU_ASSERT(contains(&w, JOB, "spec.syncer.shards: 3") && contains(&w, SET, "OnDelete"));
+    CU_ASSERT(contains(&w, JOB, "spec.syncer.shards: 4") && contains(&w, SET, "OnDelete"));
     world_stop(&w);
 }
 

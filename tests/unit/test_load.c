@@ -7,6 +7,7 @@
 #include "syncer/core/links.h"
 #include "syncer/core/load.h"
 #include "syncer/core/tuner.h"
+#include "syncer/core/warmup.h"
 #include "tests/unit/unit.h"
 
 #define SECOND INT64_C(1000000000)
@@ -202,6 +203,26 @@ static void test_busy_syncers_are_named_and_each_remedy_helps(void)
     }
 }
 
+static void test_a_short_interval_is_taken_only_where_it_is_free(void)
+{
+    static const struct {
+        double shards; /* They hold 8 B parameters, so more stand for a smaller model. */
+        bool is_billed;
+        uint32_t interval;
+    } rows[] = {{1e5, false, 8}, {1e5, true, 24}, {80, false, 8}, {32, false, 17}, {16, false, 24}, {1, false, 24}};
+    static const struct sy_roster roster = {.connected = 16};
+    struct dl_spec *spec = NULL;
+    CU_ASSERT_EQUAL_FATAL(dl_spec_parse(text, sizeof text - 1, "job", &spec, NULL, NULL), DL_OK);
+    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+        struct sy_shard shard = {.spec = spec};
+        struct sy_links links = {.is_billed = rows[i].is_billed};
+        (void)tune_fleet(16, rows[i].shards, 1, 1, &links.work);
+        const struct sy_warmup warmup = {.shard = &shard, .roster = &roster, .links = &links, .is_over = true};
+        CU_ASSERT_EQUAL(sy_warm_target(&warmup), rows[i].interval);
+    }
+    dl_spec_free(spec);
+}
+
 static void test_a_dip_in_bandwidth_makes_no_mirror(void)
 {
     static const struct {
@@ -245,7 +266,9 @@ static void test_links_do_not_slow_down_while_load_is_shed(void)
     CU_ASSERT_EQUAL(rate_after(&links, 20, 0.1, 100), 100);
 }
 
-UNIT_MAIN("load", {"busy syncers are named, and each remedy helps", test_busy_syncers_are_named_and_each_remedy_helps},
+UNIT_MAIN("load",
+          {"a short interval is taken only where it is free", test_a_short_interval_is_taken_only_where_it_is_free},
+          {"busy syncers are named, and each remedy helps", test_busy_syncers_are_named_and_each_remedy_helps},
           {"a dip in bandwidth makes no mirror", test_a_dip_in_bandwidth_makes_no_mirror},
           {"links do not slow down while load is shed", test_links_do_not_slow_down_while_load_is_shed},
           {"load is judged over an interval and without joins", test_load_is_judged_over_an_interval_and_without_joins},
