@@ -40,7 +40,8 @@ def copy_of(pod: Object) -> Object:
     placement = ("nodeName", "nodeSelector", "affinity", "tolerations", "topologySpreadConstraints")
     spec = {key: copy.deepcopy(value) for key, value in pod["spec"].items() if key not in placement}
     container = spec["containers"][0]
-    container["resources"] = kube.pod_template()["spec"]["containers"][0]["resources"]
+    for each in (container, *spec.get("initContainers", [])):
+        each["resources"] = kube.pod_template()["spec"]["containers"][0]["resources"]
     for variable in container["env"]:
         path = variable.get("valueFrom", {}).get("fieldRef", {}).get("fieldPath", "")
         label = re.fullmatch(r"metadata\.labels\['(.*)'\]", path)
