@@ -25,7 +25,7 @@ static cJSON *manifest(const char *more)
 
 static void begin(uint64_t parameters, const char *more)
 {
-    begin_world(1, &(struct world){.parameters = parameters, .caps = CHART}, manifest(more));
+    begin_setup(1, &(struct setup){.parameters = parameters, .caps = CHART}, manifest(more));
 }
 
 static void pass(int seconds)
@@ -35,7 +35,7 @@ static void pass(int seconds)
 
 static void end(void)
 {
-    CU_ASSERT_EQUAL(world.violations, 0);
+    CU_ASSERT_EQUAL(setup.violations, 0);
     end_world();
 }
 
@@ -114,7 +114,7 @@ static void check_sample(const char *path, uint64_t parameters, int shards, int 
     struct dl_err err;
     dl_buf_init(&document, DL_JSON_BYTES_MAX);
     CU_ASSERT_EQUAL_FATAL(dl_spec_load_document(path, &document, &spec, &warnings, &err), DL_OK);
-    begin_world(1, &(struct world){.parameters = parameters, .caps = CHART}, cJSON_Parse(document.data));
+    begin_setup(1, &(struct setup){.parameters = parameters, .caps = CHART}, cJSON_Parse(document.data));
     /* This is what `diloco check` recommends. */
     const struct dl_shard_limits limits = {.memory = (uint64_t)op_quantity(DL_SIZING_MEMORY_MAX),
                                            .volume = (uint64_t)op_quantity(DL_SIZING_VOLUME_MAX),
@@ -174,8 +174,8 @@ static void test_only_what_must_change_is_replaced(void)
         begin(rows[i].parameters, rows[i].more);
         CU_ASSERT(comes_to_train(rows[i].shards));
         pass(60);
-        if (world.sets_deleted != rows[i].sets_deleted || world.learners_started != rows[i].learners_started) {
-            printf("row %zu: %d StatefulSets deleted, %d learners\n", i, world.sets_deleted, world.learners_started);
+        if (world.sets_deleted != rows[i].sets_deleted || setup.learners_started != rows[i].learners_started) {
+            printf("row %zu: %d StatefulSets deleted, %d learners\n", i, world.sets_deleted, setup.learners_started);
             CU_FAIL("too much or too little is replaced");
         }
         CU_ASSERT(trains(rows[i].shards) && !says("SyncerTooSmall"));
@@ -183,12 +183,9 @@ static void test_only_what_must_change_is_replaced(void)
     }
 }
 
-static void add_node(const char *name, const char *zone)
+static void set_zone(const char *node, const char *zone)
 {
-    create(&op_res_nodes, name,
-           json_of("{'metadata':{'labels':{'" OP_LABEL_ZONE "':'%s'}},'status':{'conditions':[{'type':'Ready','status':"
-                   "'True','lastTransitionTime':'%s'}]}}",
-                   zone, now_text()));
+    PATCH_WITH(find(&op_res_nodes, node), "{'metadata':{'labels':{'" OP_LABEL_ZONE "':'%s'}}}", zone);
 }
 
 static void test_the_syncers_move_to_the_zone_of_the_gpus(void)
@@ -196,8 +193,8 @@ static void test_the_syncers_move_to_the_zone_of_the_gpus(void)
     for (int i = 0; i < 16; i++) {
         bool is_apart = i % 2 == 1, is_large = i / 2 % 2 == 1;
         begin(is_large ? 7 * BILLION : 3000000, "");
-        add_node("n", is_apart ? "cpu-zone" : "gpu-zone");
-        add_node("gpu", "gpu-zone");
+        set_zone("n0", is_apart ? "cpu-zone" : "gpu-zone");
+        set_zone("n2", "gpu-zone");
         pass(i / 4 * 7);
         restart_operator();
         CU_ASSERT_FATAL(comes_to_train(is_large ? 4 : 1));
@@ -234,7 +231,7 @@ static void test_late_requests_restarts_and_edits_overlap(void)
     uint64_t seeds = wanted != NULL ? strtoull(wanted, NULL, 10) : SEEDS;
     for (uint64_t seed = 1; seed <= seeds; seed++) {
         uint64_t parameters = seed % 2 == 0 ? 7 * BILLION : BILLION;
-        begin_world(seed, &(struct world){.parameters = parameters, .caps = CHART}, manifest(""));
+        begin_setup(seed, &(struct setup){.parameters = parameters, .caps = CHART}, manifest(""));
         api.is_slow = true;
         for (int i = 0; i < 10; i++) {
             pass_turns(draw(40));
@@ -249,7 +246,7 @@ static void test_late_requests_restarts_and_edits_overlap(void)
         }
         PATCH_WITH(job(), "{'spec':{'suspend':false}}");
         int shards = seed % 2 == 0 ? 4 : 1;
-        if (!comes_to_train(shards) || volume_gib(0) < 181 || world.violations != 0) {
+        if (!comes_to_train(shards) || volume_gib(0) < 181 || setup.violations != 0) {
             printf("seed %d\n", (int)seed);
             CU_FAIL("the job does not train on volumes of its size");
         }
@@ -265,7 +262,7 @@ static void test_a_model_beyond_the_limits_runs_nothing(void)
     restart_operator();
     pass(600);
     CU_ASSERT(says("SyncerTooSmall") && count_pods("learner") + count_pods("syncer") == 0);
-    CU_ASSERT_EQUAL(world.learners_started, 4);
+    CU_ASSERT_EQUAL(setup.learners_started, 4);
     world.caps = (struct op_autosize_caps){.memory_bytes = 1000 * GIB, .volume_bytes = 10000 * GIB, .cores = 2};
     restart_operator();
     CU_ASSERT(comes_to_train(2) && volume_gib(1) > 6000);
@@ -274,7 +271,7 @@ static void test_a_model_beyond_the_limits_runs_nothing(void)
     begin(3000 * BILLION, "");
     pass(90);
     CU_ASSERT(says("do not fit even 64 shards") && count_pods("learner") == 0);
-    world.parameters = 7 * BILLION;
+    setup.parameters = 7 * BILLION;
     replace_spec(",'activeDeadlineSeconds':100000");
     CU_ASSERT(comes_to_train(4));
     end();
@@ -283,7 +280,7 @@ static void test_a_model_beyond_the_limits_runs_nothing(void)
 static void test_stored_jobs_and_claims_stay(void)
 {
     /* An operator without sizing has started the job. */
-    begin_world(1, &(struct world){.parameters = 7 * BILLION}, manifest(""));
+    begin_setup(1, &(struct setup){.parameters = 7 * BILLION}, manifest(""));
     CU_ASSERT(comes_to_train(1));
     world.caps = (struct op_autosize_caps)CHART;
     restart_operator();
@@ -302,9 +299,9 @@ static void test_a_checkpoint_in_the_bucket_decides(void)
 {
     static const struct op_stored_shape rows[] = {{5, 48, 7 * BILLION}, {1, 0, BILLION}, {2, 24, 1000}};
     for (size_t i = 0; i < DL_COUNT_OF(rows); i++) {
-        const struct world settings = {.parameters = rows[i].parameters, .caps = CHART, .bucket = rows[i]};
-        begin_world(1, &settings, manifest(",'bucket':{'url':'s3://b/f'}"));
-        CU_ASSERT(comes_to_train((int)rows[i].shards) && world.learners_started == 4);
+        const struct setup settings = {.parameters = rows[i].parameters, .caps = CHART, .bucket = rows[i]};
+        begin_setup(1, &settings, manifest(",'bucket':{'url':'s3://b/f'}"));
+        CU_ASSERT(comes_to_train((int)rows[i].shards) && setup.learners_started == 4);
         CU_ASSERT(in_spec("sync", "fragments") == (i == 0 ? 48 : 0));
         end();
     }
@@ -314,7 +311,7 @@ static void test_a_checkpoint_in_the_bucket_decides(void)
 
 static void test_no_learner_starts_while_the_syncer_is_blocked(void)
 {
-    begin_world(1, &(struct world){.parameters = 1000, .caps = CHART, .lacks_class = true}, manifest(""));
+    begin_setup(1, &(struct setup){.parameters = 1000, .caps = CHART, .lacks_class = true}, manifest(""));
     pass(3600);
     CU_ASSERT(count_pods("learner") == 0 && says("VolumePending") && says("storage class"));
     world.lacks_class = false;
@@ -323,15 +320,15 @@ static void test_no_learner_starts_while_the_syncer_is_blocked(void)
 
     static const char *const errors[] = {"ImagePullBackOff", "CreateContainerConfigError"};
     for (size_t i = 0; i < DL_COUNT_OF(errors); i++) {
-        begin_world(1, &(struct world){.parameters = 1000, .caps = CHART, .syncer_waits = errors[i]}, manifest(""));
+        begin_setup(1, &(struct setup){.parameters = 1000, .caps = CHART, .syncer_waits = errors[i]}, manifest(""));
         pass(600);
         CU_ASSERT_EQUAL(count_pods("learner"), 0);
-        world.syncer_waits = NULL;
+        setup.syncer_waits = NULL;
         CU_ASSERT(comes_to_train(1));
         end();
     }
 
-    begin_world(1, &(struct world){.caps = CHART, .syncer_waits = "ContainerCreating"}, manifest(""));
+    begin_setup(1, &(struct setup){.caps = CHART, .syncer_waits = "ContainerCreating"}, manifest(""));
     pass(30);
     CU_ASSERT_EQUAL(count_pods("learner"), 4);
     end();
@@ -342,15 +339,15 @@ static void test_learners_leave_while_the_sized_syncer_is_blocked(void)
     static const uint64_t sizes[] = {10000000, BILLION}; /* The first syncer is restarted, or replaced. */
     for (size_t i = 0; i < 2 * DL_COUNT_OF(sizes); i++) {
         begin(sizes[i / 2], "");
-        for (int left = 60; left > 0 && world.learners_started == 0; left--) {
+        for (int left = 60; left > 0 && setup.learners_started == 0; left--) {
             pass(1);
         }
         world.lacks_class = i % 2 == 0;
-        world.syncer_waits = i % 2 == 1 ? "ImagePullBackOff" : NULL;
+        setup.syncer_waits = i % 2 == 1 ? "ImagePullBackOff" : NULL;
         pass(240);
-        CU_ASSERT(world.learners_started == 4 && count_pods("learner") == 0);
+        CU_ASSERT(setup.learners_started == 4 && count_pods("learner") == 0);
         world.lacks_class = false;
-        world.syncer_waits = NULL;
+        setup.syncer_waits = NULL;
         CU_ASSERT(comes_to_train(1));
         end();
     }
@@ -418,7 +415,7 @@ static void test_replacing_an_unchanged_manifest_changes_nothing(void)
     pass(120);
     int shards = in_spec("syncer", "shards"), fragments = in_spec("sync", "fragments");
     CU_ASSERT_FATAL(shards > 1 && fragments > 24 && trains(shards));
-    int learners = world.learners_started, syncer = of_shard(&op_res_pods, "", 0)->id;
+    int learners = setup.learners_started, syncer = of_shard(&op_res_pods, "", 0)->id;
     for (int restarts = 0; restarts < 2; restarts++) {
         replace_spec("");
         if (restarts > 0) {
@@ -426,12 +423,12 @@ static void test_replacing_an_unchanged_manifest_changes_nothing(void)
         }
         pass(90);
         CU_ASSERT(trains(shards) && in_spec("sync", "fragments") == fragments);
-        CU_ASSERT(world.learners_started == learners && of_shard(&op_res_pods, "", 0)->id == syncer);
+        CU_ASSERT(setup.learners_started == learners && of_shard(&op_res_pods, "", 0)->id == syncer);
     }
-    world.is_crashing = true;
+    setup.is_crashing = true;
     pass(120);
     CU_ASSERT_FATAL(is_in("Failed"));
-    world.is_crashing = false;
+    setup.is_crashing = false;
     for (int turns = 0; turns < 8; turns++) {
         replace_spec("");
         pass_turns(turns);

@@ -64,7 +64,13 @@ static struct world {
     int longest_lost;               /* The most unmerged seconds that have ended with a learner, */
     int longest_stopped;            /* and with one that the operator stopped on a healthy node. */
     int poll_seconds;               /* The operator's; 0: its default. */
-    void (*run_more)(void);         /* Called every second; NULL is fine. */
+    struct op_autosize_caps caps;   /* The operator's; all zero: it sizes nothing. */
+    bool lacks_class;               /* No claim gets a volume. */
+    int sets_deleted, most_shards;
+    /* virtual_setup.h runs other containers; NULL: those of this file. */
+    void (*run_pod)(struct object *pod);
+    enum dl_rc (*ask_syncer)(const char *pod, char *body, size_t size);
+    void (*run_more)(void);                                               /* Called every second; NULL is fine. */
     void (*complete_status)(const struct process *syncer, cJSON *status); /* Likewise for each answer to a poll, */
     void (*on_stop)(struct process *process);                             /* and when the operator deletes a pod. */
 } world;
@@ -132,6 +138,7 @@ static bool is_connected(int node)
 
 void on_deletion_by_operator(const struct object *object)
 {
+    world.sets_deleted += object->resource == &op_res_stateful_sets;
     EACH_PROCESS(it)
     {
         if (it->pod_id == object->id && it->is_up && !is_leaving(object) && is_connected(it->node)) {
@@ -185,7 +192,8 @@ static void run_set(struct object *set)
         PATCH_WITH(set, "{'status':{'observedGeneration':%d,'updateRevision':'%x','currentRevision':'%x'}}", generation,
                    revision, revision);
     }
-    for (int shard = 0; shard < world.shards; shard++) {
+    world.most_shards = DL_MAX(world.most_shards, at(set->json, "spec", "replicas")->valueint);
+    for (int shard = 0; shard < world.most_shards; shard++) {
         char name[32], claim_name[48];
         snprintf(name, sizeof name, "demo-syncer-%d", shard);
         snprintf(claim_name, sizeof claim_name, "state-%s", name);
@@ -227,6 +235,10 @@ static void schedule_pod(struct object *pod)
     bool is_syncer = strcmp(label_of(pod, OP_LABEL_ROLE), "syncer") == 0;
     struct object *claim = claim_of(pod);
     const struct volume *volume = volume_of(claim);
+    if (claim != NULL && world.lacks_class) {
+        mark_unschedulable(pod, "pod has unbound immediate PersistentVolumeClaims.");
+        return;
+    }
     int preferred = is_syncer ? world.syncer_node : world.learner_node,
         first = preferred != NONE ? preferred : draw(NODES);
     bool is_blocked =
@@ -335,6 +347,8 @@ static void run_pod(struct object *pod)
     }
     if (is_leaving(pod)) {
         erase(pod);
+    } else if (world.run_pod != NULL) {
+        world.run_pod(pod);
     } else if (label_of(pod, OP_LABEL_ROLE)[0] == 0) {
         run_export_pod(pod);
     } else if (process < end) {
@@ -451,6 +465,9 @@ static void run_learner(struct process *learner)
 
 enum dl_rc ask_syncer(const char *pod, char *body, size_t size)
 {
+    if (world.ask_syncer != NULL) {
+        return world.ask_syncer(pod, body, size);
+    }
     EACH_PROCESS(syncer)
     {
         if (!syncer->is_syncer || !syncer->is_up || strcmp(syncer->name, pod) != 0 || pod_of(syncer) == NULL ||
@@ -553,7 +570,9 @@ static void run_world(void)
 static inline void start_operator(void)
 {
     const struct op_controller_options options = {
-        .render = {.syncer_image = "s", .worker_image = world.worker_image != NULL ? world.worker_image : "w"},
+        .render = {.syncer_image = "s",
+                   .worker_image = world.worker_image != NULL ? world.worker_image : "w",
+                   .caps = world.caps},
         .key_namespace = "a",
         .key_name = "key",
         .poll_ns = world.poll_seconds * S};
