@@ -55,15 +55,18 @@ def only_a_bad_rate_halts():
 
         def try_out(rate):
             edit(rate)
-            wait("the trials", 120, lambda: all(learners(namespace, task)["outdated"] and not halts(task) for task in TASKS))
-            wait("the verdicts", 400, lambda: all(halts(task) or not learners(namespace, task)["outdated"] for task in TASKS))
+            wait("the trials", 120,
+                 lambda: all(learners(namespace, task)["outdated"] and not halts(task) for task in TASKS))
+            wait("the verdicts", 400,
+                 lambda: all(halts(task) or not learners(namespace, task)["outdated"] for task in TASKS))
             for task in TASKS:
                 print(task, rate, namespace.condition(task, "Degraded"), flush=True)
             return [halts(task) for task in TASKS]
 
         edit("0.005")
         wait("the jobs train", 400, lambda: all(
-            learners(namespace, task).get("connected") and namespace.page(task)["step"] > 250 for task in TASKS), every=2)
+            learners(namespace, task).get("connected") and namespace.page(task)["step"] > 250 for task in TASKS),
+            every=2)
         check(all(try_out("0.5")), "a rate 100 times too high was rolled out")
         check(not any(try_out("0.005  # A comment.")), "a comment halted a rollout")
 
