@@ -1,4 +1,5 @@
 # Trains your PyTorch script on AKS, with one on-demand learner and four to twelve on spot GPUs. Not tested on a cloud.
+# The default image needs NVIDIA's driver R580 or later on the nodes.
 # Set the budget and the bucket, which must exist. Then, in the script's folder:
 #
 #     kubectl create secret generic bucket-keys --from-literal=RCLONE_AZUREBLOB_ACCOUNT=... --from-literal=RCLONE_AZUREBLOB_KEY=...

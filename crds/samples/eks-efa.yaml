@@ -1,4 +1,5 @@
 # Learners of two p5.48xlarge nodes on EKS, connected by EFA. Written from AWS's documentation, and not tested on a cloud.
+# An image for CUDA 13 needs NVIDIA's driver R580 or later on the nodes.
 #
 # The cluster needs the EFA device plugin, and the chart needs podPolicy.capabilities={IPC_LOCK}. The image needs libibverbs, libfabric
 # and aws-ofi-nccl, which AWS's Deep Learning Containers have. See docs/networks.md. In the script's folder:

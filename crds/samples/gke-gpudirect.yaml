@@ -1,7 +1,9 @@
 # Learners of two A3 Mega nodes on GKE, connected by GPUDirect-TCPXO. Written from Google's manifests, and not tested on a cloud.
+# The default image needs NVIDIA's driver R580 or later: create the node pools with gpu-driver-version=latest.
 #
 # The cluster needs eight additional networks, Google's NCCL plugin installer and its NRI device injector. The chart needs
 # podPolicy.hostAccess=true. Use the daemon's version that Google lists for the installed plugin. See docs/networks.md.
+# Google qualifies that plugin for one version of NCCL, and PyTorch's wheels load their own, so you may need --image.
 # The node's profile configures NCCL, so in the script's folder:
 #
 #     diloco submit gke-gpudirect.yaml --data CLAIM -- bash -c '. "$NCCL_LIB_DIR/nccl-env-profile.sh" && exec torchrun train.py'
@@ -35,7 +37,7 @@ spec:
           initContainers:
           - name: tcpxo-daemon
             restartPolicy: Always              # A sidecar, which ends with the learner.
-            image: us-docker.pkg.dev/gce-ai-infra/gpudirect-tcpxo/tcpgpudmarxd-dev:v1.0.9
+            image: us-docker.pkg.dev/gce-ai-infra/gpudirect-tcpxo/tcpgpudmarxd-dev:v1.0.21
             command: [/bin/sh, -c, 'chmod 755 $0 && exec $0 --num_hops=2 --num_nics=8 --uid= --alsologtostderr', /fts/entrypoint_rxdm_container.sh]
             env:
             - {name: LD_LIBRARY_PATH, value: /usr/local/nvidia/lib64}

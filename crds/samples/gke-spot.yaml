@@ -1,4 +1,5 @@
 # Trains your PyTorch script on GKE Standard, with one on-demand learner and four to twelve on spot GPUs. Not tested on a cloud.
+# The default image needs NVIDIA's driver R580 or later: create the node pools with gpu-driver-version=latest.
 # Set the budget and the bucket, which must exist. Then, in the script's folder:
 #
 #     kubectl create secret generic bucket-keys --from-file=RCLONE_GCS_SERVICE_ACCOUNT_CREDENTIALS=key.json

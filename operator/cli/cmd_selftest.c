@@ -14,7 +14,7 @@
 static const char help[] =
     "usage: diloco selftest [options]\n"
     "\n"
-    "Check the PyTorch exchange on this machine's accelerators, in about a minute. Runs a small job on loopback,\n"
+    "Check the PyTorch exchange on this machine's accelerators, in a few minutes. Runs two small jobs on loopback,\n"
     "compares codecs, orthogonalization, weights and optimizer state with known values, and measures the stall.\n"
     "\n"
     "  --jax            check JAX's devices instead, against the library and without a job (default without PyTorch)\n"

@@ -24,6 +24,7 @@
 #include "operator/process/strays.h"
 #include "syncer/site/relay.h"
 
+#define PORT_OPTION_MAX 32
 #define ARGUMENTS_MAX 48
 
 struct command { /* A command line with room for the texts made for it. */
@@ -182,7 +183,7 @@ bool op_launch_devices(const struct op_supervisor *s, const struct op_child *chi
     if (trainer == NULL || child->kind == OP_SYNCER) {
         return false;
     }
-    uint32_t ranks = DL_MAX(trainer->ranks.max, 1u);
+    uint32_t ranks = s->launch->share;
     /* An evaluator gets a GPU that the learners leave free, if there is one. */
     uint32_t each = child->kind == OP_LEARNER ? ranks : 1;
     uint32_t number = child->kind == OP_LEARNER ? child->id - s->first_id : s->demand->replicas * ranks;
@@ -209,8 +210,11 @@ static void advise_trainer(const struct op_supervisor *s, const struct op_child 
     if (access(library, R_OK) == 0) {
         op_environment_offer(environment, DL_ENV_LIBRARY, "%s", library);
     }
+    if (child->kind == OP_LEARNER && s->launch->launcher.options > 0) {
+        op_environment_offer(environment, "PET_NPROC_PER_NODE", "%u", s->launch->share); /* torchrun's default */
+    }
     /* PyTorch would take every core. */
-    uint32_t threads = s->demand->threads / DL_MAX(s->options->trainer->ranks.max, 1u);
+    uint32_t threads = s->demand->threads / s->launch->share;
     op_environment_offer(environment, "OMP_NUM_THREADS", "%u", DL_MAX(threads, 1u));
     op_environment_offer(environment, "PYTHONUNBUFFERED", "1"); /* Logs show what happens now. */
 }
@@ -237,6 +241,18 @@ static void describe_ranks(const struct op_child *child, uint32_t rank, uint16_t
     op_environment_set(environment, "GROUP_RANK", "0"); /* All are on this machine. */
     op_environment_set(environment, "MASTER_ADDR", "127.0.0.1");
     op_environment_set(environment, "MASTER_PORT", "%u", port);
+}
+
+/* Launchers share one default port. An option of the user's comes later, and so wins. */
+static char *const *with_own_port(const struct op_launcher *launcher, char *const *words, char option[PORT_OPTION_MAX],
+                                  char *out[OP_TRAINER_ARGUMENTS_MAX + 2])
+{
+    snprintf(option, PORT_OPTION_MAX, "%s=%u", launcher->port_option, free_port());
+    for (uint32_t i = 0; words[i] != NULL && i < OP_TRAINER_ARGUMENTS_MAX; i++) {
+        out[i + (i >= launcher->options)] = words[i];
+    }
+    out[launcher->options] = option;
+    return out;
 }
 
 void op_launch_log(const struct op_supervisor *s, const struct op_child *child, uint32_t rank, char out[OP_PATH_MAX])
@@ -285,6 +301,10 @@ enum dl_rc op_launch(struct op_supervisor *s, struct op_child *child, struct dl_
         process.argv = child->kind == OP_LEARNER ? trainer->learner : trainer->evaluator;
         process.folder = trainer->folder;
     }
+    char option[PORT_OPTION_MAX], *words[OP_TRAINER_ARGUMENTS_MAX + 2] = {NULL};
+    if (child->kind == OP_LEARNER && child->id > s->first_id && s->launch->launcher.options > 0) {
+        process.argv = with_own_port(&s->launch->launcher, process.argv, option, words);
+    }
     enum dl_rc rc = child->kind == OP_SYNCER || s->options->join != NULL ? DL_OK : write_token(s, child, err);
     for (uint32_t rank = 0; rc == DL_OK && rank < child->rank_count; rank++) {
         if (has_ranks) {
@@ -318,6 +338,28 @@ static enum dl_rc prepare_results(const struct op_supervisor *s, struct dl_err *
                 path, link, strerror(errno));
     }
     return DL_OK;
+}
+
+void op_launch_divide_devices(struct op_supervisor *s)
+{
+    const struct op_trainer *trainer = s->options->trainer;
+    const char *visible = getenv(op_devices_variable());
+    const struct op_launcher launcher =
+        trainer->ranks.max == 0 ? op_launcher_find(trainer->learner) : (struct op_launcher){0};
+    uint32_t count = visible != NULL ? op_devices_count_listed(visible) : s->launch->devices;
+    uint32_t learners = DL_MAX(s->demand->replicas, 1u), ranks = DL_MAX(trainer->ranks.max, launcher.ranks);
+    s->launch->launcher = launcher;
+    s->launch->share = DL_MAX(ranks == 0 && launcher.options > 0 ? count / learners : ranks, 1u);
+    uint32_t used = DL_MIN(learners, count / s->launch->share) * s->launch->share + (trainer->evaluator != NULL);
+    if (launcher.override != NULL && count > 1 && learners > 1) {
+        op_events_add(&s->events, s->now_ns, "warning", "", "with %s, all learners use the same GPUs: leave it out",
+                      launcher.override);
+    } else if (used < count && s->launch->share <= count) {
+        op_events_add(&s->events, s->now_ns, "warning", "",
+                      "%u of %u GPUs get no process of their own: change the number "
+                      "of learners or of their processes (--nproc), or list fewer in %s",
+                      count - used, count, op_devices_variable());
+    }
 }
 
 enum dl_rc op_launch_prepare_trainer(struct op_supervisor *s, struct dl_err *err)

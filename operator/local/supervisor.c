@@ -221,6 +221,9 @@ static enum dl_rc set_up(struct run *run, struct dl_err *err)
     op_demand_init(s, s->listen->gateway != NULL);
     op_watch_begin(s);
     note_trainer(s);
+    if (options->trainer != NULL) {
+        op_launch_divide_devices(s);
+    }
     return DL_OK;
 }
 

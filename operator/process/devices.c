@@ -2,6 +2,7 @@
 #include "operator/process/devices.h"
 
 #include <dirent.h>
+#include <fnmatch.h>
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -43,11 +44,7 @@ uint32_t op_devices_count_amd(const char *folder, const char *drm, const char *r
         return 0;
     }
     if (rocr != NULL) {
-        for (const char *at = rocr; *at != 0; at += *at == ',') {
-            at += strcspn(at, ",");
-            count++;
-        }
-        return DL_MIN(count, (uint32_t)OP_DEVICES_MAX);
+        return op_devices_count_listed(rocr);
     }
     snprintf(path, sizeof path, "%s/dri", folder);
     DL_AUTO_DIR DIR *entries = opendir(path);
@@ -72,15 +69,27 @@ bool op_devices_choose(uint32_t devices, uint32_t each, uint32_t number, char ou
     return op_devices_choose_among(all, each, number, out);
 }
 
-bool op_devices_choose_among(const char *visible, uint32_t each, uint32_t number, char out[OP_DEVICES_TEXT_MAX])
+static uint32_t split(const char *visible, const char *names[OP_DEVICES_MAX])
 {
-    const char *names[OP_DEVICES_MAX] = {NULL};
     uint32_t count = 0;
     /* CUDA ignores everything from an invalid index on, so "-1" hides all GPUs. */
     for (const char *at = visible; *at != 0 && *at != '-' && *at != ',' && count < OP_DEVICES_MAX; at += *at == ',') {
         names[count++] = at;
         at += strcspn(at, ",");
     }
+    return count;
+}
+
+uint32_t op_devices_count_listed(const char *visible)
+{
+    const char *names[OP_DEVICES_MAX];
+    return split(visible, names);
+}
+
+bool op_devices_choose_among(const char *visible, uint32_t each, uint32_t number, char out[OP_DEVICES_TEXT_MAX])
+{
+    const char *names[OP_DEVICES_MAX] = {NULL};
+    uint32_t count = split(visible, names);
     if (each == 0 || count < each) {
         return false;
     }
@@ -88,4 +97,31 @@ bool op_devices_choose_among(const char *visible, uint32_t each, uint32_t number
     const char *last = names[first + each - 1];
     int length = (int)(last + strcspn(last, ",") - names[first]);
     return snprintf(out, OP_DEVICES_TEXT_MAX, "%.*s", length, names[first]) < OP_DEVICES_TEXT_MAX;
+}
+
+static bool matches(const char *word, const char *pattern)
+{
+    return fnmatch(pattern, word, FNM_EXTMATCH) == 0;
+}
+
+struct op_launcher op_launcher_find(char *const *command)
+{
+    struct op_launcher found = {0};
+    for (uint32_t i = 0; command[i] != NULL && command[i + 1] != NULL && !matches(command[i], "*.@(py|sh)"); i++) {
+        const char *word = command[i], *equals = strchr(word, '=');
+        if (found.options == 0 && (equals != NULL || (i > 0 && matches(command[i - 1], "-!(m|-)")))) {
+            continue; /* A variable, or an option's value. */
+        }
+        if (found.options == 0 && matches(word, "@(?(*/)torchrun|?(*/)deepspeed|torch.distributed.@(run|launch))")) {
+            found = (struct op_launcher){.options = i + 1, .port_option = "--master_port"};
+        } else if (found.options == 0 && matches(word, "?(*/)accelerate") && matches(command[i + 1], "launch")) {
+            found = (struct op_launcher){.options = i + 2, .port_option = "--main_process_port"};
+        } else if (found.options > 0 && matches(word, "--@(nproc?([-_]per[-_]node)|num[-_]processes)?(=*)")) {
+            found.ranks =
+                (uint32_t)DL_MIN(strtoul(equals != NULL ? equals + 1 : command[i + 1], NULL, 10), OP_DEVICES_MAX);
+        } else if (found.options > 0 && matches(word, "--@(num_gpus|include|exclude|gpu[-_]ids)?(=*)")) {
+            found.override = word;
+        }
+    }
+    return found;
 }

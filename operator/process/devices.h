@@ -33,4 +33,15 @@ bool op_devices_choose(uint32_t devices, uint32_t each, uint32_t number, char ou
 /* The same among the comma-separated GPUs of `visible`, a value of OP_DEVICES_VARIABLE such as Slurm sets. Pure. */
 bool op_devices_choose_among(const char *visible, uint32_t each, uint32_t number, char out[OP_DEVICES_TEXT_MAX]);
 
+/* The number of GPUs in such a value. Pure. */
+uint32_t op_devices_count_listed(const char *visible);
+
+struct op_launcher {  /* A program such as torchrun, which starts a process for each GPU. */
+    uint32_t options; /* The index of its first option in the command; 0: the command has no launcher. */
+    uint32_t ranks;   /* 0: its options give no number. */
+    const char *port_option;
+    const char *override; /* An option with which it ignores OP_DEVICES_VARIABLE, or NULL. */
+};
+struct op_launcher op_launcher_find(char *const *command); /* Pure. */
+
 #endif

@@ -191,7 +191,9 @@ static void check_provisioner(const struct survey *s, const cJSON *class)
     /* EKS creates the class gp2, but installs no driver for it. */
     if ((dl_json_is(class, "provisioner", "kubernetes.io/aws-ebs") || dl_json_is(class, "provisioner", EBS_DRIVER)) &&
         look_up(s, &drivers, EBS_DRIVER) == DL_ENOTFOUND) {
-        fprintf(stderr, "warning: storage class %s creates no volumes until the Amazon EBS CSI driver is installed\n",
+        fprintf(stderr,
+                "warning: storage class %s creates no volumes until the Amazon EBS CSI driver is installed. "
+                "EKS Auto Mode instead needs a class with the provisioner ebs.csi.eks.amazonaws.com\n",
                 s->class);
     }
 }

@@ -5,17 +5,18 @@ import inspect
 import os
 import pathlib
 import re
+import subprocess
 import sys
 import threading
 import time
 import types
 from unittest import mock
 
-from lib import cuda
+from lib import cuda, step_times
 
 cuda.preload()
 
-from lib.ensemble import check, main
+from lib.ensemble import check, main, stretched
 from lib.torch_jobs import Job, check_close, diloco, torch
 
 # isort: split
@@ -23,12 +24,13 @@ import test_python_exchange as exchange_tests
 from torch.distributed.fsdp import CPUOffloadPolicy, fully_shard
 from torch.utils._python_dispatch import TorchDispatchMode
 
-from diloco import _diagnostics, _selftest, learner, parameters, ranks
+from diloco import _diagnostics, learner, parameters, ranks
 from diloco._exchange import codec, devices, shard_exchange
 from diloco._core import handover, state_files
 from diloco._state import state_exchange
 from diloco.library import APPLY, MERGED, OVERLAPS, PUSH, READ_BASE, REBASE, STAGE
 from diloco.shards import Box
+from lib.cuda import kernels as device_kernels
 from lib.cuda.kernels import DEFAULT_STREAMS, SIDE_STREAMS, held, runtime
 
 PLACES, SIZE = ("device", "host"), 1 << 15
@@ -150,6 +152,13 @@ class Rig:
         self.under_hold(lambda: read.extend(late.number(torch.full((), value, device="cuda")) for value in (3.0, 2.0)))
         self.expect("a loss", [torch.tensor(read[1])], [3])
 
+    def lead_by_one_step(self):
+        with held(DEFAULT_STREAMS) as waits:
+            for _ in range(2):
+                self.weights[0].add_(1)
+                self.exchange.device.await_steps(bool)
+        self.faults += [] if waits else ["the host's lead"]
+
 
 def faults(place, module=None, old="", new=""):
     """Returns what goes wrong once `old` is replaced in a module's source."""
@@ -160,7 +169,7 @@ def faults(place, module=None, old="", new=""):
     for streams in (DEFAULT_STREAMS, SIDE_STREAMS):
         rig = Rig(streams)
         for scenario in (rig.exchange_fragments, rig.overtake_an_update, rig.all_gather, rig.serve_state,
-                         rig.read_losses):
+                         rig.read_losses, rig.lead_by_one_step):
             scenario()
         found += rig.faults
     return found
@@ -259,6 +268,22 @@ def test_an_ordinary_step_waits_for_none_of_its_kernels(build):
                   f"base copy on the {place}: steps {job.result('first.0')} have waited")
 
 
+def test_the_devices_time_counts_as_the_step(build):
+    def script(job, has_loss):
+        def step():
+            model.weight.detach().add_(1e-3)
+            own.step(tokens=1, loss=model.weight.sum() if has_loss else None)
+
+        model = torch.nn.Linear(16, 16).cuda()
+        with diloco.Learner(model) as own:
+            return step_times.train(job, own, lambda: device_kernels.sleep(0.3), step)
+
+    for setting, sync in step_times.SETTINGS.items():
+        for has_loss in (True, False):
+            with Job(build, learners=1, **sync) as job:
+                step_times.judge(setting, *job.train(functools.partial(script, job, has_loss)), 0.3)
+
+
 def test_a_two_bit_exchange_launches_few_kernels(_build):
     """A rank of eight has 42 million values of a fragment of 8 billion parameters."""
     class Count(TorchDispatchMode):
@@ -287,22 +312,22 @@ def test_the_exchange_has_the_bits_of_the_host(build):
 
 
 def test_the_self_test_passes_and_finds_faults(build):
-    def run(syncer, count, fault):
-        _selftest.learners.STEP_SECONDS, _selftest.learners.LOAD_SIDE_MAX = 0.01, 64
-        _selftest._device_count = lambda _kind: 2
-        context = _selftest.multiprocessing.get_context("fork")
-        _selftest.multiprocessing = types.SimpleNamespace(get_context=lambda _method: context)
-        if fault:
-            setattr(*fault)
-        sys.exit(_selftest.main([str(syncer), "--device", "cuda", "--nproc", str(count), "--parameters", "0.1"]))
-
-    rows = [(2, None, 0, "The exchange is correct on cuda"),
-            (1, (sys.modules["diloco._exchange.orthogonal"], "ITERATIONS", 0), 1, "FAILED orthogonalization")]
+    """The real command spawns its processes, and each gets the simulated kernels from a sitecustomize module."""
+    rows = [(2, "", 0, "The exchange is correct on cuda"),
+            (1, "orthogonal.ITERATIONS = 0", 1, "FAILED orthogonalization"),
+            (1, "devices.Cuda.await_steps = lambda *_: None", 1, "FAILED warm-up")]
     with Job(build) as job:
+        paths = job.folder, pathlib.Path(__file__).resolve().parent, pathlib.Path(diloco.__file__).parents[1]
+        variables = {**os.environ, "DILOCO_PYTHON": sys.executable, "PYTHONPATH": ":".join(map(str, paths)),
+                     "LD_PRELOAD": str(job.bin.parent / "simulated-cuda/libcuda.so.1")}
         for count, fault, status, text in rows:
-            job.fork(f"ranks{count}", functools.partial(run, job.bin / "diloco-syncer", count, fault))
-            job.wait_exit(f"ranks{count}", 300, code=status)
-            check(text in job.log(f"ranks{count}"), job.log(f"ranks{count}"))
+            (job.folder / "sitecustomize.py").write_text(
+                "import sys\nif 'resource_tracker' not in str(sys.orig_argv):\n    import lib.cuda.kernels\n"
+                f"    from diloco._exchange import devices, orthogonal\n    {fault}\n")
+            done = subprocess.run([job.bin / "diloco", "selftest", "--nproc", str(count), "--parameters", "0.1"],
+                                  env=variables, capture_output=True, text=True, timeout=stretched(600), check=False)
+            print(done.stdout)
+            check(done.returncode == status and text in done.stdout, done.stdout + done.stderr)
 
 
 # --- scripts ---
@@ -361,4 +386,4 @@ if __name__ == "__main__":
           test_the_exchange_has_the_bits_of_the_host, test_the_self_test_passes_and_finds_faults,
           test_ranks_keep_their_seeds_and_may_offload_frozen_weights,
           test_a_model_may_move_or_be_graphed_after_the_learner_is_created,
-          test_a_two_bit_exchange_launches_few_kernels])
+          test_the_devices_time_counts_as_the_step, test_a_two_bit_exchange_launches_few_kernels])

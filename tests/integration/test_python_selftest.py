@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """`diloco selftest` passes on DEVICE (default: cpu) and finds planted faults. A learner that does not fit is told."""
 import ctypes
+import ctypes.util
 import functools
 import os
 import pathlib
@@ -8,11 +9,12 @@ import subprocess
 import sys
 from unittest import mock
 
-from lib.ensemble import check, main, stretched
+from lib.ensemble import check, main, skip, stretched
 from lib.torch_jobs import Job, diloco, refusal, shard, torch
 
 # isort: split
 from diloco import _selftest, library
+from diloco._core import gpus
 from diloco._exchange import codec, memory
 from diloco._selftest import learners
 
@@ -32,6 +34,29 @@ def test_the_command_passes(build):
     check(status == 0 and f"The exchange is correct on {device}" in text, text)
     status, text = command(build, python="/no/python")
     check(status == 1 and "DILOCO_PYTHON" in text, text)
+
+
+def test_a_gpu_that_cannot_be_used_is_an_error(build):
+    """A stand-in for NVIDIA's library reports a driver for CUDA 12.2."""
+    def script():
+        model = torch.nn.Linear(4, 4)
+        for visible, has_driver, fails in (("0", False, False), ("", True, False), ("-1", True, False),
+                                           ("0", True, True)):
+            if has_driver:
+                ctypes.CDLL("./libcuda.so.1")
+            os.environ["CUDA_VISIBLE_DEVICES"] = visible
+            check(gpus.is_given(True) == fails and not gpus.is_given(False), f"{visible!r}, {has_driver}")
+        return refusal(lambda: diloco.Learner(model))
+
+    if ctypes.util.find_library("cuda"):
+        skip("this machine has NVIDIA's driver")
+    with Job(build) as job:
+        subprocess.run(["cc", "-shared", "-Wl,-soname,libcuda.so.1", "-xc", "-", "-o", job.folder / "libcuda.so.1"],
+                       input=b"int cuDriverGetVersion(int *version) { *version = 12020; return 0; }", check=True)
+        check("cannot use this machine's GPU" in job.train(script), job.result("learner.0"))
+        with mock.patch.dict(os.environ, CUDA_VISIBLE_DEVICES="0", LD_LIBRARY_PATH=str(job.folder)):
+            status, text = command(build)
+        check(status == 1 and "is too old" in text.splitlines()[-1], text)
 
 
 def lose_a_step(learner, tokens, loss, step=diloco.Learner.step):
@@ -95,4 +120,4 @@ def test_a_learner_that_does_not_fit_is_told(build):
 if __name__ == "__main__":
     main([test_the_command_passes, test_faults_and_bad_arguments_are_reported,
           test_a_learner_that_does_not_fit_is_told,
-          test_the_memory_check_counts_syncers])
+          test_the_memory_check_counts_syncers, test_a_gpu_that_cannot_be_used_is_an_error])

@@ -478,6 +478,17 @@ int diloco_step(struct diloco *d, uint64_t tokens, float loss, struct diloco_inf
     return code;
 }
 
+int diloco_will_wait(struct diloco *d, struct diloco_error *error)
+{
+    if (d == NULL || d->phase == WK_PHASE_OPEN || d->role != DILOCO_LEARNER) {
+        return wk_set_error(error, DILOCO_EINVAL, "will_wait: only for a learner that has joined");
+    }
+    pthread_mutex_lock(&d->hub.lock);
+    bool waits = wk_link_will_wait(d->hub.link);
+    pthread_mutex_unlock(&d->hub.lock);
+    return waits;
+}
+
 int diloco_pause(struct diloco *d, double seconds, struct diloco_error *error)
 {
     if (d == NULL || d->phase == WK_PHASE_OPEN || d->role != DILOCO_LEARNER || !(seconds >= 0)) {

@@ -34,6 +34,26 @@ bool wk_may_defer_push(const struct wk_link *link, uint32_t p)
     return encoding < deferred_max(link) && wk_nobody_waits(&link->fragments[p].pull) && !is_ending(link, p);
 }
 
+static bool is_due_next(const struct wk_link *link, const struct wk_wait *wait)
+{
+    return wait->is_set && link->boundary.step + 1 >= wait->by_step;
+}
+
+bool wk_link_will_wait(const struct wk_link *link)
+{
+    uint32_t pulled = 0, encoding = 0;
+    for (uint32_t p = 0; p < wk_fragment_count(link); p++) {
+        const struct wk_fragment *fragment = &link->fragments[p];
+        if (is_due_next(link, &link->waits.updates[p]) || is_due_next(link, &link->waits.pulls[wk_shard_of(link, p)]) ||
+            (fragment->pulled && !wk_nobody_waits(&fragment->pull))) {
+            return true;
+        }
+        pulled += fragment->pulled;
+        encoding += fragment->push.state == WK_PUSH_SNAPSHOT;
+    }
+    return pulled > 0 && pulled + encoding > deferred_max(link);
+}
+
 /* Whether the fragment's update has to be applied at this boundary. */
 static bool is_urgent(const struct wk_link *link, uint32_t p)
 {

@@ -201,6 +201,8 @@ static inline struct dl_packing wk_step_packing(const struct dl_layout *layout, 
 
 /* A boundary: one more step of `tokens` tokens is done. */
 void wk_link_on_step(struct wk_link *link, int64_t now_ns, uint64_t tokens, float loss);
+/* Whether the next step's boundary would wait for a round, or take a snapshot that cannot overlap further steps. */
+bool wk_link_will_wait(const struct wk_link *link);
 /* The trainer multiplies its learning rate by so many percent from now on. */
 void wk_link_on_step_scale(struct wk_link *link, uint8_t percent);
 /* The trainer cannot serve its state in this time, unless it takes a step sooner. Heartbeats tell the syncers. */

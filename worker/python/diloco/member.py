@@ -9,7 +9,7 @@ import torch
 from . import parameters
 from ._core import job, library, transport
 from ._core.member import BaseMember
-from ._exchange import memory
+from ._exchange import devices, memory
 from ._exchange.shard_exchange import ShardExchange, reshard
 from ._libraries import pytorch
 from ._model import fsdp1, stages, unsupported
@@ -41,6 +41,8 @@ class Member(BaseMember):
         if not self.in_job:
             return
         pytorch.check()
+        if role == library.LEARNER:
+            devices.check_gpu()
         model = stages.as_module(model)
         unsupported.check_model(model)
         if role != library.LEARNER and deepspeed.is_used(model):
@@ -82,6 +84,9 @@ class Member(BaseMember):
         except BaseException:
             self.close()
             raise
+
+    def _await_device(self, will_wait):
+        self._exchange.device.await_steps(will_wait)
 
     def _publish(self):
         """Pass on to the model what the exchange has written into an optimizer's master weights."""

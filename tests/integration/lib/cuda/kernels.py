@@ -9,6 +9,7 @@ import ctypes
 import functools
 import itertools
 import os
+import time
 import traceback
 import warnings
 
@@ -40,6 +41,14 @@ def held(streams):
     finally:
         runtime.fake_settle()
         waits += [True] * (runtime.fake_hold(0) != streams)
+
+
+def sleep(seconds):
+    """Enqueue a kernel that takes so long. Returns a function that tells whether it is done."""
+    done = []
+    _queued[number := next(_numbers)] = lambda: done.append(time.sleep(seconds)), (), (), ()
+    runtime.fake_launch(torch._C._cuda_getCurrentRawStream(0), number)
+    return lambda: bool(done)
 
 
 def _map(function, value):

@@ -135,6 +135,7 @@ class BaseLearner(BaseMember):
             self._link.call("note", b"finish", 0, 0, 0, None)
         if used > 0:
             self._link.call("trained", used)
+        self._await_device(lambda: bool(self._link.call("will_wait")))
         result = self._link.call("step", tokens, loss, self.info)
         has_notice = self._notice.is_heeded if self.ranks.size > 1 else self._notice.came
         if result == library.CONTINUE and (has_notice or self._state.should_leave):

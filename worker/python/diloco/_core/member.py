@@ -77,6 +77,10 @@ class BaseMember:
             run_warnings.outbox.connect(self._link.warn)
         self._read_settings()
 
+    def _await_device(self, will_wait: Callable[[], bool]) -> None:
+        """Wait for the step's kernels if libdiloco would, since it counts its own waits as the cost of a sync."""
+        raise NotImplementedError
+
     def _begin_state(self) -> None:
         changes = self.info.settings_changes
         with _interruptible():

@@ -55,9 +55,11 @@ def judge(host: Host) -> tuple[str, str]:
     required = host.required.lower()
     if required == "socket":
         return "TCP sockets, as NCCL_NET says", ""
-    is_efa = "efa" in host.drivers or "libfabric" in required
-    if required not in ("", "ib") and host.plugin and not host.drivers and not is_efa:
-        return f"{host.required} ({host.plugin})", ""  # GPUDirect-TCPXO and Slingshot have no verbs devices.
+    is_efa = "efa" in host.drivers
+    # GPUDirect-TCPXO and Slingshot need no verbs, so only the plugin knows whether it has a network.
+    if required != "ib" and host.plugin and not is_efa and (required or _find_lack(host, needs_plugin=False)):
+        return (f"{host.required or 'its plugin'} ({host.plugin}), if that finds a network. This check cannot tell, "
+                "but NCCL_DEBUG=INFO does"), ""
     if lack := _find_lack(host, needs_plugin=is_efa or required not in ("", "ib")):
         if required:
             return "", f"NCCL cannot use NCCL_NET={host.required}: {lack}"

@@ -15,6 +15,7 @@ from typing import Any
 
 import torch
 
+from .._core import gpus
 from .._core.library import Error
 from .._libraries import pytorch
 
@@ -107,6 +108,11 @@ class Device:
                 raise Error(f"a copy from {self.device} has not finished in {COPY_SECONDS_MAX:.0f} s: the device hangs")
             time.sleep(POLL_SECONDS)
 
+    def await_steps(self, will_wait: Callable[[], bool]) -> None:
+        """Call at the end of each step. Waits for it if the exchange would."""
+        if not self.is_host and will_wait():
+            torch.ones(1, device=self.device).item()
+
     def busy_check(self) -> Callable[[], bool] | None:
         """Return a function for any thread that tells whether the device has unfinished work, if that can be known."""
         return None
@@ -145,7 +151,7 @@ class Cuda(Device):
 
     def __init__(self, device: torch.device) -> None:
         super().__init__(device)
-        self._stream = torch.cuda.Stream(device)
+        self._stream, self._stepped = torch.cuda.Stream(device), torch.cuda.Event()
         self._arrived = torch.empty(1, dtype=torch.int64, device="cpu", pin_memory=True).zero_()
         self._slab = torch.empty(0, dtype=torch.float32, device="cpu")  # Pinned memory for further base copies.
         self._bases: dict[int, torch.Tensor] = {}  # By address.
@@ -182,6 +188,12 @@ class Cuda(Device):
         out.record_stream(current)
         return out
 
+    def await_steps(self, will_wait: Callable[[], bool]) -> None:
+        """Otherwise the host leads by one step at most, so that it measures the device's pace without stalling it."""
+        self._stepped.synchronize()
+        self._stepped.record(torch.cuda.current_stream(self.device))
+        super().await_steps(will_wait)
+
     def busy_check(self) -> Callable[[], bool] | None:
         stream = torch.cuda.current_stream(self.device)
 
@@ -209,6 +221,13 @@ class Cuda(Device):
 
     def _check(self) -> None:
         self._stream.query()
+
+
+def check_gpu() -> None:
+    """Raise PyTorch's reason if it cannot use the GPU that this process was given."""
+    is_amd = bool(torch.version.hip)
+    if gpus.is_given(is_amd or bool(torch.version.cuda), is_amd) and not torch.cuda.is_available():
+        gpus.require(f"PyTorch {torch.__version__}", torch.cuda.init)
 
 
 def device_of(tensors: Sequence[torch.Tensor]) -> Device:

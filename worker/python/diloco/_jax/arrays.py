@@ -7,6 +7,7 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import functools
+import importlib.util
 import math
 from collections.abc import Iterator
 from typing import Any
@@ -15,6 +16,8 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 from jax.sharding import AxisType, Mesh, NamedSharding, PartitionSpec
+
+from .._core import gpus
 
 
 @contextlib.contextmanager
@@ -136,3 +139,10 @@ class Downloads:
         copies, self._copies = self._copies, []
         for address, array in copies:
             memory(address, array.shape, array.dtype)[...] = jax.device_get(array)
+
+
+def check_gpu() -> None:
+    """Raise JAX's reason if it has fallen back to the CPU, although this process was given a GPU."""
+    if (jax.default_backend() == "cpu" and jax.config.values["jax_platforms"] != "cpu"
+            and gpus.is_given(importlib.util.find_spec("jax_plugins") is not None)):
+        gpus.require(f"JAX {jax.__version__}", lambda: jax.devices("cuda"))

@@ -91,6 +91,10 @@ class JaxMember(BaseMember):
         self._exchange = Exchange(exchanged, leaves, self.ranks)
         self._digests = self._frozen_digests()
 
+    def _await_device(self, will_wait: Callable[[], bool]) -> None:
+        if will_wait():
+            jax.block_until_ready(self._exchange.leaves)
+
     def _frozen_digests(self) -> dict[str, bytes]:
         with arrays.own_settings():
             return tensors.digests(self._frozen, self._exchange.leaves)
@@ -178,6 +182,7 @@ class Learner(BaseLearner, JaxMember):
             if isinstance(self._data, JaxStream):
                 self._data.prepare(self.ranks)
             transport.report(self.ranks, jax.default_backend() == "gpu")
+            arrays.check_gpu()
             self._join(library.LEARNER, self._data, self._device.is_device_busy)
             self._begin_state()
             self._initial, self._progress = self._trees(), Progress(self.info.tokens_all)

@@ -107,7 +107,12 @@ def main(arguments: list[str]) -> int:
     if (built := pathlib.Path(options.syncer).parents[1] / "lib" / "libdiloco.so").exists():
         os.environ.setdefault("DILOCO_LIBRARY", str(built))
     try:
+        if options.device != "cpu":
+            arrays.check_gpu()
         devices = jax.local_devices(backend=options.device)
+    except library.Error as error:
+        print(f"FAILED {error}")
+        return 1
     except RuntimeError as error:
         parser.error(f"JAX {jax.__version__} finds no device of type {options.device!r}: {error}")
     kind, mesh = devices[0].platform, Mesh(np.array(devices), ("all",))

@@ -73,7 +73,7 @@ def _clock(device: torch.device) -> float:
     return time.perf_counter()
 
 
-class _Load:
+class Load:
     """Fills the current stream with a step's worth of work. On an idle device, a missing wait would do no harm."""
 
     def __init__(self, device: torch.device) -> None:
@@ -110,9 +110,9 @@ class _Trainer:
             shard.copy_(patterns[INITIAL] * STEP)
         # With these settings, both moments of a constant gradient are exact after 25 steps.
         self._optimizer = torch.optim.AdamW(self._weights, lr=STEP, betas=(0.5, 0.5), weight_decay=0)
-        self._load = _Load(device)
+        self._load = Load(device)
         os.environ["DILOCO_WAIT_FOR_STATE"] = "1"
-        self.learner: Any = Learner(self._model, optimizer=self._optimizer)
+        self.learner: Any = Learner(self._model, data=False, optimizer=self._optimizer)
 
     def _shard(self) -> None:
         fsdp = importlib.import_module("torch.distributed.fsdp")

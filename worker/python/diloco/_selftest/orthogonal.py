@@ -1,6 +1,6 @@
 """The self-test's check of the default outer step: an orthogonalized exchange on a device against one on the host.
 
-The job of the self-test uses the plain outer step, whose result is known exactly. So this check gives libdiloco's tasks
+A job's result with that step is not known exactly. So this check gives libdiloco's tasks
 to the exchange directly."""
 from __future__ import annotations
 
