@@ -28,13 +28,15 @@ def upgrade_during_a_trial():
         namespace.apply(job)
         trial, = wait("a trial", 120, lambda: {kube.uid(pod) for pod in namespace.list(
             "pods", "diloco.dev/role=learner")} - first)
+        wait("the replaced pods are gone", 120, lambda: len(processes(namespace)) == 4)
         pods = processes(namespace)
         release.upgrade()
         wait("the new operator has reconciled the job", 120,
              lambda: is_new(namespace.get("statefulset", f"{JOB}-syncer")["spec"]["template"]))
         rounds = status("syncer", "round")
         wait("more rounds", 120, lambda: status("syncer", "round") > rounds + 8)
-        check(processes(namespace) == pods and status("learners", "outdated") == 1, "the upgrade restarted a pod")
+        check(processes(namespace) == pods and status("learners", "outdated") == 1,
+              f"the upgrade restarted a pod: {pods ^ processes(namespace)}")
         namespace.kubectl("create", "configmap", "go")
         wait("the rollout completes", 300, lambda: not learners() & first and len(learners()) == 2)
         check(trial in learners(), "the trial was replaced")
