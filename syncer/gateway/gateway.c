@@ -382,6 +382,7 @@ static enum dl_rc prepare_tls(struct sy_gateway *gateway, struct dl_err *err)
         return dl_err_set(err, DL_ENOMEM, "no memory for the gateway's TLS");
     }
     SSL_CTX_set_num_tickets(gateway->server_tls, 0);
+    SSL_CTX_set_mode(gateway->client_tls, SSL_MODE_ENABLE_PARTIAL_WRITE);
     SSL_CTX_set_verify(gateway->client_tls, SSL_VERIFY_PEER, NULL);
     dl_server_key_check(gateway->client_tls);
     gateway->expected.is_only = true;

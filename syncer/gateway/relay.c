@@ -13,6 +13,7 @@
 #include "common/clock.h"
 #include "common/mem.h"
 #include "common/net/socket.h"
+#include "common/transport/dial.h"
 #include "syncer/gateway/request.h"
 #include "syncer/gateway/window.h"
 
@@ -131,17 +132,16 @@ static int accept_in_turn(SSL *ssl)
     return result;
 }
 
-/* `expected` NULL: this is the server's side. */
-static bool shake_hands(struct sy_side *side, SSL_CTX *tls, const struct dl_expected_server *expected)
+static bool shake_hands(struct sy_side *side, SSL_CTX *tls)
 {
     side->ssl = SSL_new(tls);
-    if (side->ssl == NULL || SSL_set_fd(side->ssl, side->fd) != 1 || !dl_server_key_expect(side->ssl, expected)) {
+    if (side->ssl == NULL || SSL_set_fd(side->ssl, side->fd) != 1) {
         return false;
     }
     SSL_set_mode(side->ssl, SSL_MODE_ENABLE_PARTIAL_WRITE);
     ssize_t result;
     do {
-        result = outcome(side, expected != NULL ? SSL_connect(side->ssl) : accept_in_turn(side->ssl), POLLIN);
+        result = outcome(side, accept_in_turn(side->ssl), POLLIN);
     } while (result == 0 && await(side, NULL));
     return result > 0;
 }
@@ -151,40 +151,22 @@ bool sy_side_accept(struct sy_side *client, SSL_CTX *tls)
     char first = 0;
     client->events = POLLIN;
     return await(client, NULL) && recv(client->fd, &first, 1, MSG_PEEK) == 1 &&
-           (first != TLS_HANDSHAKE_RECORD || shake_hands(client, tls, NULL));
-}
-
-static bool connect_to(struct sy_side *shard, const struct addrinfo *address)
-{
-    int error = 0;
-    socklen_t size = sizeof error;
-    sy_side_close(shard);
-    shard->has_ended = false;
-    shard->size = 0;
-    shard->fd = socket(address->ai_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
-    if (shard->fd < 0) {
-        return false;
-    }
-    dl_socket_prepare(shard->fd, address->ai_addr);
-    dl_socket_wish(shard->fd, IPPROTO_TCP, TCP_NODELAY, 1);
-    shard->events = POLLOUT;
-    return (connect(shard->fd, address->ai_addr, address->ai_addrlen) == 0 || errno == EINPROGRESS) &&
-           await(shard, NULL) && getsockopt(shard->fd, SOL_SOCKET, SO_ERROR, &error, &size) == 0 && error == 0;
+           (first != TLS_HANDSHAKE_RECORD || shake_hands(client, tls));
 }
 
 bool sy_side_connect(struct sy_side *shard, const char *host, const char *port, SSL_CTX *tls,
                      const struct dl_expected_server *expected)
 {
-    struct addrinfo *found = NULL;
-    bool is_connected = false;
-    if (getaddrinfo(host, port, &(struct addrinfo){.ai_socktype = SOCK_STREAM}, &found) != 0) {
-        return false;
-    }
-    for (const struct addrinfo *address = found; address != NULL && !is_connected; address = address->ai_next) {
-        is_connected = connect_to(shard, address);
-    }
-    freeaddrinfo(found);
-    return is_connected && (tls == NULL || shake_hands(shard, tls, expected));
+    struct dl_err ignored;
+    struct dl_stream stream = {.fd = -1};
+    struct dl_dial dial = {&stream, host, port, .tls = tls, .server = expected};
+    sy_side_close(shard);
+    bool is_open = dl_dial_wait(&dial, shard->deadline_ns, shard->cancel_fd, &ignored) == DL_OK;
+    shard->fd = stream.fd;
+    shard->ssl = stream.ssl;
+    shard->has_ended = false;
+    shard->size = 0;
+    return is_open;
 }
 
 /* The acceptor may still shut the socket down by the old descriptor, so that stays open. */

@@ -10,7 +10,7 @@
 #include "common/mem.h"
 #include "common/net/http.h"
 #include "common/net/socket.h"
-#include "common/transport/resolve.h"
+#include "common/transport/dial.h"
 #include "common/transport/upgrade.h"
 
 #define MESSAGE_MAX (DL_WIRE_HEADER_BYTES + DL_WIRE_HELLO_PAYLOAD_MAX)
@@ -184,72 +184,15 @@ enum dl_rc sy_websocket_accept(struct sy_websocket *ws, int fd, SSL_CTX *tls, st
     return rc == DL_OK ? read_head(ws, err) : rc;
 }
 
-static enum dl_rc resolve(const struct sy_websocket *ws, const char *host, const char *port,
-                          struct addrinfo **addresses, struct dl_err *err)
-{
-    struct dl_resolve *lookup = NULL;
-    int fd = -1;
-    enum dl_rc rc = dl_resolve_start(host, port, &lookup, &fd, err);
-    while (rc == DL_OK && (rc = dl_resolve_take(lookup, addresses, err)) == DL_AGAIN) {
-        rc = await(ws, fd, POLLIN, err);
-    }
-    dl_resolve_free(lookup);
-    return rc;
-}
-
-/* Each address gets half of the time that is left, unless it is the last. */
-static enum dl_rc connect_to(struct sy_websocket *ws, const char *host, const char *port, struct dl_err *err)
-{
-    struct addrinfo *addresses = NULL;
-    int64_t deadline_ns = ws->deadline_ns;
-    enum dl_rc rc = resolve(ws, host, port, &addresses, err);
-    if (rc != DL_OK) {
-        return rc;
-    }
-    struct addrinfo *next = addresses;
-    do {
-        dl_stream_close(&ws->stream);
-        rc = dl_stream_connect(&ws->stream, &next, host, port, err);
-        ws->deadline_ns = next != NULL ? deadline_ns - (deadline_ns - dl_now_ns()) / 2 : deadline_ns;
-        rc = rc == DL_OK ? await(ws, ws->stream.fd, POLLOUT, err) : rc;
-        rc = rc == DL_OK ? dl_stream_connected(&ws->stream, host, port, err) : rc;
-    } while (rc != DL_OK && next != NULL);
-    ws->deadline_ns = deadline_ns;
-    freeaddrinfo(addresses);
-    return rc;
-}
-
-static enum dl_rc tunnel(struct sy_websocket *ws, const struct sy_route *route, struct dl_err *err)
-{
-    char request[REQUEST_MAX];
-    enum dl_rc rc =
-        dl_proxy_request(&route->proxy, route->endpoint.host, route->endpoint.port, request, sizeof request, err);
-    if (rc != DL_OK) {
-        return rc;
-    }
-    dl_buf_puts(&ws->out, request);
-    rc = read_head(ws, err);
-    return rc == DL_OK ? dl_proxy_answer(&route->proxy, (char *)ws->in, ws->size, err) : rc;
-}
-
-/* Through a proxy, TCP knows only the way to that. The tunnel and the handshake take a round trip each. */
 static enum dl_rc open_stream(struct sy_websocket *ws, const struct sy_route *route, struct dl_err *err)
 {
     const struct dl_endpoint *to = &route->endpoint;
-    bool is_direct = route->proxy.host[0] == 0;
-    enum dl_rc rc =
-        connect_to(ws, is_direct ? to->host : route->proxy.host, is_direct ? to->port : route->proxy.port, err);
-    int64_t connected_ns = dl_now_ns();
-    struct tcp_info info = {0};
-    (void)getsockopt(ws->stream.fd, IPPROTO_TCP, TCP_INFO, &info, &(socklen_t){sizeof info});
-    rc = rc == DL_OK && !is_direct ? tunnel(ws, route, err) : rc;
-    if (rc == DL_OK) {
-        rc = dl_stream_open(&ws->stream, ws->stream.fd, to->tls ? route->tls : NULL, to->host, &route->server, err);
-    }
-    rc = rc == DL_OK ? shake_hands(ws, err) : rc;
+    struct dl_dial dial = {&ws->stream,           to->host, to->port, to->tls ? route->tls : NULL, &route->server,
+                           .proxy = &route->proxy};
+    enum dl_rc rc = dl_dial_wait(&dial, ws->deadline_ns, ws->cancel_fd, err);
     if (rc == DL_OK) {
         dl_socket_shorten_queue(ws->stream.fd);
-        ws->round_trip_ns = is_direct ? 1000 * (int64_t)info.tcpi_rtt : (dl_now_ns() - connected_ns) / 2;
+        ws->round_trip_ns = dial.round_trip_ns;
     }
     return rc;
 }

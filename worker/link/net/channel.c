@@ -47,11 +47,8 @@ static void close_socket(struct wk_channel *channel)
     if (channel->detour.is_taken && channel->state == WK_CHANNEL_OPEN) {
         wk_detour_on_break(&channel->detour, channel->now_ns);
     }
-    dl_resolve_free(dl_take(channel->resolve));
-    if (channel->addresses != NULL) {
-        freeaddrinfo(dl_take(channel->addresses));
-    }
-    channel->next_address = NULL;
+    dl_dial_release(&channel->dial);
+    SSL_CTX_free(dl_take(channel->renewed_tls));
     dl_stream_close(&channel->stream);
     channel->state = WK_CHANNEL_CLOSED;
     channel->deaf = channel->more_input = channel->pong_due = false;
@@ -580,8 +577,7 @@ void wk_channel_service(struct wk_channel *channel, int64_t now_ns)
         if (channel->detour.is_taken) {
             wk_channel_fail(channel, &err);
         } else {
-            dl_stream_close(&channel->stream);
-            wk_channel_try_next_address(channel, &err);
+            wk_channel_dial(channel, &err);
         }
     }
     if (channel->detour.probe_ns <= now_ns) {
@@ -616,10 +612,7 @@ bool wk_channel_poll(const struct wk_channel *channel, struct pollfd *poll)
     bool output = !wk_outbox_is_empty(&channel->out) && !channel->deaf;
     switch (channel->state) {
     case WK_CHANNEL_CLOSED: return false;
-    case WK_CHANNEL_RESOLVING: *poll = (struct pollfd){.fd = channel->resolve_fd, .events = POLLIN}; return true;
-    case WK_CHANNEL_CONNECTING: *poll = (struct pollfd){.fd = channel->stream.fd, .events = POLLOUT}; return true;
-    case WK_CHANNEL_TUNNELLING:
-    case WK_CHANNEL_SECURING:
+    case WK_CHANNEL_DIALING: *poll = dl_dial_interest(&channel->dial); return true;
     case WK_CHANNEL_UPGRADING:
     case WK_CHANNEL_OPEN:
         *poll = (struct pollfd){
@@ -639,14 +632,7 @@ void wk_channel_ready(struct wk_channel *channel, int64_t now_ns, short revents)
     }
     switch (channel->state) {
     case WK_CHANNEL_CLOSED: break;
-    case WK_CHANNEL_RESOLVING: wk_channel_resolved(channel); break;
-    case WK_CHANNEL_CONNECTING: wk_channel_connected(channel); break;
-    case WK_CHANNEL_TUNNELLING:
-        if ((revents & (POLLIN | POLLHUP | POLLERR)) != 0) {
-            wk_channel_read_tunnel(channel);
-        }
-        break;
-    case WK_CHANNEL_SECURING: wk_channel_secure(channel); break;
+    case WK_CHANNEL_DIALING: wk_channel_dial(channel, NULL); break;
     case WK_CHANNEL_UPGRADING:
         if ((revents & (POLLIN | POLLHUP | POLLERR)) != 0) {
             wk_channel_read_upgrade(channel);

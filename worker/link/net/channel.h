@@ -6,7 +6,7 @@
 #include <poll.h>
 
 #include "common/hash/content.h"
-#include "common/transport/resolve.h"
+#include "common/transport/dial.h"
 #include "common/transport/session.h"
 #include "common/transport/stream.h"
 #include "common/transport/upgrade.h"
@@ -24,23 +24,14 @@
 #define WK_TURN_NS INT64_C(10000000) /* Reading and writing each also end after so long. */
 #define WK_CONNECT_SECONDS 10        /* Given to one address. */
 
-enum wk_channel_state {
-    WK_CHANNEL_CLOSED,
-    WK_CHANNEL_RESOLVING,
-    WK_CHANNEL_CONNECTING,
-    WK_CHANNEL_TUNNELLING, /* A proxy was asked to connect. */
-    WK_CHANNEL_SECURING,
-    WK_CHANNEL_UPGRADING,
-    WK_CHANNEL_OPEN
-};
+enum wk_channel_state { WK_CHANNEL_CLOSED, WK_CHANNEL_DIALING, WK_CHANNEL_UPGRADING, WK_CHANNEL_OPEN };
 
 struct wk_channel {
     struct wk_hub *hub;
     uint32_t shard;
     enum wk_channel_state state;
-    struct dl_resolve *resolve;
-    int resolve_fd;
-    struct addrinfo *addresses, *next_address; /* Those left to try. */
+    struct dl_dial dial;
+    SSL_CTX *renewed_tls; /* For this connection; NULL: the hub's. */
     int64_t connect_by_ns;
     struct dl_stream stream;
     struct dl_err deaf_err;

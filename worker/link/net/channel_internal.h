@@ -17,12 +17,8 @@ void wk_channel_upgraded(struct wk_channel *channel, uint8_t *bytes, size_t size
 /* connect.c. Each function does one step, and goes on to the next or fails. */
 void wk_channel_begin_connect(struct wk_channel *channel);
 void wk_channel_connect_directly(struct wk_channel *channel);
-void wk_channel_resolved(struct wk_channel *channel);
-/* Goes on with the next address of the name, if there is one; `last`: why the one before did not work. */
-void wk_channel_try_next_address(struct wk_channel *channel, const struct dl_err *last);
-void wk_channel_connected(struct wk_channel *channel);
-void wk_channel_read_tunnel(struct wk_channel *channel); /* The proxy's answer. */
-void wk_channel_secure(struct wk_channel *channel);
+/* `silence`: why the current address is given up; NULL: its socket is ready. */
+void wk_channel_dial(struct wk_channel *channel, const struct dl_err *silence);
 void wk_channel_read_upgrade(struct wk_channel *channel);
 
 #endif

@@ -41,12 +41,8 @@ void wk_detour_on_message(struct wk_detour *detour, int64_t now_ns, enum dl_wire
 
 static void end_probe(struct wk_probe *probe)
 {
-    dl_resolve_free(dl_take(probe->resolve));
-    if (probe->addresses != NULL) {
-        freeaddrinfo(dl_take(probe->addresses));
-    }
+    dl_dial_release(&probe->dial);
     dl_stream_close(&probe->stream);
-    probe->next_address = NULL;
     probe->size = 0;
     probe->state = WK_PROBE_NONE;
 }
@@ -74,12 +70,6 @@ void wk_detour_on_break(struct wk_detour *detour, int64_t now_ns)
 }
 
 /* --- the probe: a connection that is closed after its upgrade, which the relay answers only with the syncer's --- */
-
-static enum dl_rc connect_next(struct wk_probe *probe, const struct dl_endpoint *to, struct dl_err *err)
-{
-    probe->state = WK_PROBE_CONNECTING;
-    return dl_stream_connect(&probe->stream, &probe->next_address, to->host, to->port, err);
-}
 
 static enum dl_rc ask_to_upgrade(struct wk_probe *probe, const struct wk_relay_target *relay, struct dl_err *err)
 {
@@ -118,27 +108,15 @@ static enum dl_rc read_answer(struct wk_probe *probe, struct dl_err *err)
 static enum dl_rc step_probe(struct wk_probe *probe, const struct wk_relay_target *relay, struct dl_err *err)
 {
     const struct dl_endpoint *to = relay->endpoint;
-    int fd = -1;
     enum dl_rc rc = DL_AGAIN;
     switch (probe->state) {
     case WK_PROBE_NONE:
-        probe->state = WK_PROBE_RESOLVING;
-        return dl_resolve_start(to->host, to->port, &probe->resolve, &fd, err);
-    case WK_PROBE_RESOLVING:
-        rc = dl_resolve_take(probe->resolve, &probe->addresses, err);
-        probe->next_address = probe->addresses;
-        return rc == DL_OK ? connect_next(probe, to, err) : rc;
-    case WK_PROBE_CONNECTING:
-        if (poll(&(struct pollfd){.fd = probe->stream.fd, .events = POLLOUT}, 1, 0) <= 0) {
-            return DL_AGAIN;
-        }
-        if (dl_stream_connected(&probe->stream, to->host, to->port, err) != DL_OK) {
-            return connect_next(probe, to, err);
-        }
-        probe->state = WK_PROBE_SECURING;
-        return dl_stream_open(&probe->stream, probe->stream.fd, to->tls ? relay->tls : NULL, to->host, relay->key, err);
-    case WK_PROBE_SECURING:
-        rc = dl_stream_handshake(&probe->stream, err);
+        probe->state = WK_PROBE_DIALING;
+        probe->dial = (struct dl_dial){&probe->stream, to->host, to->port, .tls = to->tls ? relay->tls : NULL,
+                                       .server = relay->key};
+        return DL_OK;
+    case WK_PROBE_DIALING:
+        rc = dl_dial_step(&probe->dial, err);
         return rc == DL_OK ? ask_to_upgrade(probe, relay, err) : rc;
     case WK_PROBE_UPGRADING: return read_answer(probe, err);
     case WK_PROBE_PASSED: break;

@@ -6,7 +6,7 @@
 #define DL_WORKER_LINK_NET_DETOUR_H
 
 #include "common/net/endpoint.h"
-#include "common/transport/resolve.h"
+#include "common/transport/dial.h"
 #include "common/transport/stream.h"
 #include "common/transport/upgrade.h"
 
@@ -20,9 +20,7 @@ struct wk_relay_target { /* All borrowed. */
 
 enum wk_probe_state {
     WK_PROBE_NONE,
-    WK_PROBE_RESOLVING,
-    WK_PROBE_CONNECTING,
-    WK_PROBE_SECURING,
+    WK_PROBE_DIALING,
     WK_PROBE_UPGRADING,
     WK_PROBE_PASSED,
 };
@@ -30,8 +28,7 @@ enum wk_probe_state {
 struct wk_probe {
     enum wk_probe_state state;
     int64_t end_ns; /* When it is given up, or its result is too old. */
-    struct dl_resolve *resolve;
-    struct addrinfo *addresses, *next_address;
+    struct dl_dial dial;
     struct dl_stream stream;
     char key[DL_WS_KEY_BYTES];
     size_t size;

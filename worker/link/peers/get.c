@@ -16,29 +16,17 @@
 
 void wk_get_init(struct wk_get *get, SSL_CTX *tls, const struct dl_expected_server *server, const char *ticket)
 {
-    *get = (struct wk_get){.tls = tls, .server = server, .ticket = ticket, .resolve_fd = -1};
+    *get = (struct wk_get){.tls = tls, .server = server, .ticket = ticket};
     get->stream.fd = -1;
 }
 
 void wk_get_close(struct wk_get *get)
 {
-    dl_resolve_free(dl_take(get->resolve));
-    if (get->addresses != NULL) {
-        freeaddrinfo(dl_take(get->addresses));
-    }
-    get->next_address = NULL;
+    dl_dial_release(&get->dial);
     if (get->stream.fd >= 0) {
         dl_stream_close(&get->stream);
     }
     get->state = WK_GET_IDLE;
-}
-
-static enum dl_rc start_connection(struct wk_get *get, struct dl_err *err)
-{
-    wk_get_close(get);
-    enum dl_rc rc = dl_resolve_start(get->host, get->port, &get->resolve, &get->resolve_fd, err);
-    get->state = rc == DL_OK ? WK_GET_RESOLVING : WK_GET_IDLE;
-    return rc;
 }
 
 enum dl_rc wk_get_begin(struct wk_get *get, const char *address, const char *path, uint64_t first, uint64_t count,
@@ -76,47 +64,15 @@ enum dl_rc wk_get_begin(struct wk_get *get, const char *address, const char *pat
     }
     get->request_bytes = (size_t)length;
     get->request_sent = get->head_have = 0;
-    if (open) {
-        get->state = WK_GET_ASKING;
-        return DL_OK;
+    if (!open) {
+        wk_get_close(get);
+        get->dial = (struct dl_dial){&get->stream, get->host, get->port, .tls = get->tls, .server = get->server};
     }
-    return start_connection(get, err);
+    get->state = open ? WK_GET_ASKING : WK_GET_DIALING;
+    return DL_OK;
 }
 
 /* --- a connection ------------------------------------------------------------------------------------------------ */
-
-static enum dl_rc connect_next(struct wk_get *get, struct dl_err *err)
-{
-    enum dl_rc rc = dl_stream_connect(&get->stream, &get->next_address, get->host, get->port, err);
-    if (rc != DL_OK) {
-        return rc;
-    }
-    get->state = WK_GET_CONNECTING;
-    return DL_AGAIN;
-}
-
-static enum dl_rc resolved(struct wk_get *get, struct dl_err *err)
-{
-    enum dl_rc rc = dl_resolve_take(get->resolve, &get->addresses, err);
-    if (rc == DL_OK) {
-        dl_resolve_free(dl_take(get->resolve));
-        get->next_address = get->addresses;
-        dl_err_set(err, DL_ENET, "no address to connect to");
-        rc = connect_next(get, err);
-    }
-    return rc;
-}
-
-static enum dl_rc connected(struct wk_get *get, struct dl_err *err)
-{
-    if (dl_stream_connected(&get->stream, get->host, get->port, err) != DL_OK) {
-        return connect_next(get, err);
-    }
-    int fd = get->stream.fd;
-    get->state = WK_GET_SECURING;
-    enum dl_rc rc = dl_stream_open(&get->stream, fd, get->tls, get->host, get->server, err);
-    return rc == DL_OK ? DL_AGAIN : rc;
-}
 
 static enum dl_rc ask(struct wk_get *get, struct dl_err *err)
 {
@@ -229,10 +185,8 @@ static enum dl_rc read_body(struct wk_get *get, struct dl_err *err)
 static enum dl_rc advance(struct wk_get *get, struct dl_err *err)
 {
     switch (get->state) {
-    case WK_GET_RESOLVING: return resolved(get, err);
-    case WK_GET_CONNECTING: return connected(get, err);
-    case WK_GET_SECURING: {
-        enum dl_rc rc = dl_stream_handshake(&get->stream, err);
+    case WK_GET_DIALING: {
+        enum dl_rc rc = dl_dial_step(&get->dial, err);
         get->state = rc == DL_OK ? WK_GET_ASKING : get->state;
         return rc == DL_OK ? DL_AGAIN : rc;
     }
@@ -248,9 +202,9 @@ static enum dl_rc advance(struct wk_get *get, struct dl_err *err)
 
 static struct pollfd awaited(const struct wk_get *get)
 {
-    bool writes = get->state == WK_GET_CONNECTING || get->state == WK_GET_ASKING || get->stream.wants_write;
-    return get->state == WK_GET_RESOLVING ? (struct pollfd){.fd = get->resolve_fd, .events = POLLIN}
-                                          : (struct pollfd){.fd = get->stream.fd, .events = writes ? POLLOUT : POLLIN};
+    bool writes = get->state == WK_GET_ASKING || get->stream.wants_write;
+    return get->state == WK_GET_DIALING ? dl_dial_interest(&get->dial)
+                                        : (struct pollfd){.fd = get->stream.fd, .events = writes ? POLLOUT : POLLIN};
 }
 
 enum dl_rc wk_get_pump(struct wk_get *get, int wait_ms, struct dl_err *err)
@@ -258,13 +212,13 @@ enum dl_rc wk_get_pump(struct wk_get *get, int wait_ms, struct dl_err *err)
     struct pollfd poll_on = awaited(get);
     bool pending = get->stream.ssl != NULL && SSL_pending(get->stream.ssl) > 0;
     enum dl_rc rc = DL_AGAIN;
-    if (get->state == WK_GET_SECURING || pending || poll(&poll_on, 1, wait_ms) > 0) {
+    if (get->state == WK_GET_DIALING || pending || poll(&poll_on, 1, wait_ms) > 0) {
         enum wk_get_state before;
         do {
             before = get->state;
             rc = advance(get, err);
         } while (rc == DL_AGAIN && get->state != before);
-        if (rc == DL_AGAIN && get->state == WK_GET_SECURING) {
+        if (rc == DL_AGAIN && get->state == WK_GET_DIALING) {
             poll_on = awaited(get);
             (void)poll(&poll_on, 1, wait_ms);
         }

@@ -3,15 +3,13 @@
 #ifndef DL_WORKER_LINK_PEERS_GET_H
 #define DL_WORKER_LINK_PEERS_GET_H
 
-#include "common/transport/resolve.h"
+#include "common/transport/dial.h"
 #include "common/transport/stream.h"
 #include "worker/link/peers/serve_http.h"
 
 enum wk_get_state {
     WK_GET_IDLE, /* No connection. */
-    WK_GET_RESOLVING,
-    WK_GET_CONNECTING,
-    WK_GET_SECURING,
+    WK_GET_DIALING,
     WK_GET_ASKING, /* The request goes out. */
     WK_GET_HEAD,   /* The answer's head is awaited. */
     WK_GET_BODY,
@@ -26,9 +24,7 @@ typedef void wk_get_progress(void *context, uint64_t offset, uint64_t bytes);
 struct wk_get {
     enum wk_get_state state;
     struct dl_stream stream;
-    struct dl_resolve *resolve;
-    int resolve_fd;
-    struct addrinfo *addresses, *next_address;
+    struct dl_dial dial;
     char host[256], port[8];
     SSL_CTX *tls;                            /* Borrowed; NULL: plain. */
     const struct dl_expected_server *server; /* The key to expect; borrowed. */
