@@ -17,7 +17,6 @@
 #include "tests/unit/data_rig.h"
 #include "worker/data/data_stream.h"
 #include "worker/data/dataset.h"
-#include "worker/data/dictzip.h"
 #include "worker/data/gunzip.h"
 #include "worker/data/token_file.h"
 #include "worker/data/token_stream.h"
@@ -148,9 +147,9 @@ static void test_dictzip(void)
     size_t used = pack_dictzip(bytes, SIZE, packed);
     struct wk_token_file file;
     struct dl_err err;
-    CU_ASSERT_TRUE_FATAL(wk_dictzip_unpack(packed, used, out));
+    CU_ASSERT_TRUE_FATAL(wk_gunzip(packed, used, out, &err) == DL_OK);
     CU_ASSERT(spool_holds(out, bytes, SIZE));
-    CU_ASSERT_FALSE(wk_dictzip_unpack(packed, used, new_spool(SIZE - 1)));
+    CU_ASSERT_FALSE(wk_gunzip(packed, used, new_spool(SIZE - 1), &err) == DL_OK);
     const char *path = write_file("a.dz", packed, used);
     CU_ASSERT_EQUAL_FATAL(open_as(path, DL_DATA_TEXT, UNPACKED_MAX, &file, &err), DL_OK);
     CU_ASSERT_EQUAL(file.tokens, SIZE);
@@ -164,10 +163,10 @@ static void test_dictzip(void)
         DL_AUTO_FREE uint8_t *cut = malloc(DL_MAX(i, (size_t)1)), *copy = malloc(used);
         memcpy(cut, packed, i);
         memcpy(copy, packed, used);
-        CU_ASSERT_FALSE(wk_dictzip_unpack(cut, i, new_spool(SIZE)));
+        CU_ASSERT_FALSE(wk_gunzip(cut, i, new_spool(SIZE), &err) == DL_OK);
         copy[i] ^= 0x55;
         out = new_spool(SIZE);
-        if (wk_dictzip_unpack(copy, used, out)) {
+        if (wk_gunzip(copy, used, out, &err) == DL_OK) {
             CU_ASSERT(spool_holds(out, bytes, SMALL));
         } else {
             refused++;

@@ -96,9 +96,7 @@ static enum dl_rc map_spool(struct wk_token_file *file, const struct wk_spool *s
         return rc;
     }
     size_t size = (size_t)spool->size + sizeof file->jsonl;
-    /* An abandoned attempt with dictzip may have written beyond the end. */
-    void *mapped =
-        ftruncate(spool->fd, (off_t)size) == 0 ? mmap(NULL, size, PROT_READ, MAP_PRIVATE, spool->fd, 0) : MAP_FAILED;
+    void *mapped = mmap(NULL, size, PROT_READ, MAP_PRIVATE, spool->fd, 0);
     if (mapped == MAP_FAILED) {
         return dl_err_errno(err, DL_EFULL, errno, "data file %s: cannot map its expanded copy", file->path);
     }

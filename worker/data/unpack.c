@@ -6,7 +6,6 @@
 #include <zstd.h>
 
 #include "common/mem.h"
-#include "worker/data/dictzip.h"
 #include "worker/data/gunzip.h"
 
 static enum dl_rc damaged(const struct wk_spool *out, const char *kind, size_t at, const char *detail,
@@ -83,8 +82,7 @@ enum dl_rc wk_unpack(enum wk_packing packing, const uint8_t *packed, size_t pack
                      struct dl_err *err)
 {
     switch (packing) {
-    case WK_PACKED_GZIP:
-        return wk_dictzip_unpack(packed, packed_size, out) ? DL_OK : wk_gunzip(packed, packed_size, out, err);
+    case WK_PACKED_GZIP: return wk_gunzip(packed, packed_size, out, err);
     case WK_PACKED_ZSTD: return unpack_zstd(packed, packed_size, out, err);
     case WK_PACKED_XZ: return unpack_xz(packed, packed_size, out, err);
     case WK_PACKED_NOT: break;

@@ -1,6 +1,6 @@
 /* wk_unpack: unpacks a whole file of any known packing into a spool.
  *
- * Any thread; dictzip files are unpacked on several. Layer: worker/data. */
+ * Any thread. Layer: worker/data. */
 #ifndef WK_DATA_UNPACK_H
 #define WK_DATA_UNPACK_H
 
