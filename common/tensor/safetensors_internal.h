@@ -8,7 +8,7 @@ struct dl_safetensors {
     int fd; /* -1: only a header. */
     char *path;
     uint64_t data_start; /* Byte in the file where data begins. */
-    uint32_t count, capacity;
+    uint32_t count;
     struct dl_tensor *tensors;
     struct dl_safetensors_entry {
         uint64_t begin, end; /* Bytes from data_start. */

@@ -1,188 +1,56 @@
-/* The JSON header. A parser of its own: a header has one fixed shape, may be 100 MB from a stranger, and its offsets
- * are 64-bit integers that must not pass through double, as they would in a general JSON library. */
-#include <ctype.h>
+/* Reads and checks the JSON header, which may be 100 MB from a stranger. */
 #include <stdbool.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "common/mem.h"
 #include "common/tensor/safetensors_internal.h"
+#include "common/text/json.h"
 
 #define TEXT_MAX 4096 /* Bytes of a metadata value that are kept; some put whole training logs there. */
 #define DIMENSIONS_MAX 8
+#define VALUES_MAX (16u * DL_TENSORS_MAX)
+#define EXACT_MAX 9007199254740991.0 /* cJSON reads numbers as double. No file has that many bytes. */
 
-struct cursor {
-    const char *start, *at, *end;
-    struct dl_err *err;
-};
-
-static enum dl_rc fail(struct cursor *c, const char *what)
+static enum dl_rc fail(struct dl_err *err, const char *what)
 {
-    (void)dl_err_set(c->err, DL_EINVAL, "safetensors header: %s at byte %llu", what,
-                     (unsigned long long)(c->at - c->start));
+    (void)dl_err_set(err, DL_EINVAL, "safetensors header: %s", what);
     return DL_EINVAL;
 }
 
-static void skip_space(struct cursor *c)
+/* Limits the tree's memory, and refuses what cJSON would cut or round: zero bytes, and numbers that are not whole. */
+static enum dl_rc check_text(const char *at, const char *end, struct dl_err *err)
 {
-    while (c->at < c->end && (*c->at == ' ' || *c->at == '\n' || *c->at == '\r' || *c->at == '\t')) {
-        c->at++;
-    }
-}
-
-/* Takes `wanted` when it is next. */
-static bool take(struct cursor *c, char wanted)
-{
-    skip_space(c);
-    if (c->at < c->end && *c->at == wanted) {
-        c->at++;
-        return true;
-    }
-    return false;
-}
-
-static int hex_digit(char digit)
-{
-    if (digit >= '0' && digit <= '9') {
-        return digit - '0';
-    }
-    digit = (char)(digit | 0x20);
-    return digit >= 'a' && digit <= 'f' ? digit - 'a' + 10 : -1;
-}
-
-/* A \uXXXX escape as UTF-8; surrogates are kept as three bytes each, since nothing here reads them. Returns bytes or 0.
- */
-static size_t unicode_escape(struct cursor *c, char out[3])
-{
-    unsigned code = 0;
-    if (c->end - c->at < 4) {
-        return 0;
-    }
-    for (int i = 0; i < 4; i++) {
-        int digit = hex_digit(*c->at++);
-        if (digit < 0) {
-            return 0;
+    bool in_string = false;
+    for (uint32_t values = 0; at < end; at++) {
+        if (in_string && ((unsigned char)*at < ' ' || (end - at >= 6 && memcmp(at, "\\u0000", 6) == 0))) {
+            return fail(err, "a string holds a bad escape or control character");
         }
-        code = code * 16 + (unsigned)digit;
+        if (!in_string && (*at == 0 || strchr("{}[]:,\"0123456789 \t\r\n", *at) == NULL)) {
+            return fail(err, "a value is no string, list, object or whole number");
+        }
+        if (!in_string && strchr("{[,", *at) != NULL && ++values > VALUES_MAX) {
+            return fail(err, "it has too many values");
+        }
+        in_string ^= *at == '"';
+        at += *at == '\\' && at + 1 < end;
     }
-    if (code == 0) {
-        return 0; /* A zero would cut the text. */
-    }
-    if (code < 0x80) {
-        out[0] = (char)code;
-        return 1;
-    }
-    if (code < 0x800) {
-        out[0] = (char)(0xC0 | code >> 6);
-        out[1] = (char)(0x80 | (code & 0x3F));
-        return 2;
-    }
-    out[0] = (char)(0xE0 | code >> 12);
-    out[1] = (char)(0x80 | (code >> 6 & 0x3F));
-    out[2] = (char)(0x80 | (code & 0x3F));
-    return 3;
+    return in_string ? fail(err, "a string does not end") : DL_OK;
 }
 
-static size_t escape(struct cursor *c, char out[3])
+static enum dl_rc take_integers(const cJSON *list, uint64_t *values, uint32_t max, uint32_t *count, struct dl_err *err)
 {
-    static const char from[] = "\"\\/bfnrt", to[] = "\"\\/\b\f\n\r\t";
-    if (c->at == c->end) {
-        return 0;
-    }
-    char kind = *c->at++;
-    if (kind == 'u') {
-        return unicode_escape(c, out);
-    }
-    const char *found = kind == 0 ? NULL : strchr(from, kind);
-    if (found == NULL) {
-        return 0;
-    }
-    out[0] = to[found - from];
-    return 1;
-}
-
-/* A string into `out`, zero-terminated, at most `size` bytes with the zero. A longer one is refused, or `cut`. */
-static enum dl_rc take_text(struct cursor *c, char *out, size_t size, bool cut)
-{
-    size_t used = 0;
-    if (!take(c, '"')) {
-        return fail(c, "a string is missing");
-    }
-    while (c->at < c->end && *c->at != '"') {
-        char bytes[3];
-        size_t count = 1;
-        bytes[0] = *c->at++;
-        if (bytes[0] == '\\') {
-            count = escape(c, bytes);
-        } else if ((unsigned char)bytes[0] < 0x20) {
-            count = 0;
+    *count = 0;
+    for (const cJSON *item = list->child; item != NULL; item = item->next) {
+        if (*count == max || !cJSON_IsNumber(item) || item->valuedouble > EXACT_MAX) {
+            return fail(err, *count == max ? "a list is too long" : "a whole number is missing or too large");
         }
-        if (count == 0) {
-            return fail(c, "a string holds a bad escape or control character");
-        }
-        if (used + count >= size && !cut) {
-            return fail(c, "a string is too long");
-        }
-        if (used + count < size) {
-            memcpy(out + used, bytes, count);
-            used += count;
-        } else {
-            size = 0; /* Nothing that follows would be in its place. */
-        }
+        values[(*count)++] = (uint64_t)item->valuedouble;
     }
-    out[used] = 0;
-    return c->at < c->end && *c->at++ == '"' ? DL_OK : fail(c, "a string does not end");
-}
-
-static enum dl_rc take_string(struct cursor *c, char *out, size_t size)
-{
-    return take_text(c, out, size, false);
-}
-
-static enum dl_rc take_integer(struct cursor *c, uint64_t *value)
-{
-    uint64_t sum = 0;
-    skip_space(c);
-    const char *first = c->at;
-    while (c->at < c->end && isdigit((unsigned char)*c->at)) {
-        unsigned digit = (unsigned)(*c->at - '0');
-        if (sum > (UINT64_MAX - digit) / 10) {
-            return fail(c, "a number exceeds 64 bits");
-        }
-        sum = sum * 10 + digit;
-        c->at++;
-    }
-    if (c->at == first) {
-        return fail(c, "a whole number is missing");
-    }
-    *value = sum;
     return DL_OK;
 }
 
-/* [a, b, ...] of at most `max` numbers. */
-static enum dl_rc take_integers(struct cursor *c, uint64_t *values, uint32_t max, uint32_t *count)
-{
-    *count = 0;
-    if (!take(c, '[')) {
-        return fail(c, "a list is missing");
-    }
-    if (take(c, ']')) {
-        return DL_OK;
-    }
-    do {
-        if (*count == max) {
-            return fail(c, "a list is too long");
-        }
-        enum dl_rc rc = take_integer(c, &values[*count]);
-        if (rc != DL_OK) {
-            return rc;
-        }
-        ++*count;
-    } while (take(c, ','));
-    return take(c, ']') ? DL_OK : fail(c, "a list does not end");
-}
-
-static enum dl_rc dtype_of(struct cursor *c, const char *name, const char *text, struct dl_safetensors_entry *entry)
+static enum dl_rc dtype_of(const char *name, const char *text, struct dl_safetensors_entry *entry, struct dl_err *err)
 {
     static const struct {
         const char *name;
@@ -202,8 +70,8 @@ static enum dl_rc dtype_of(struct cursor *c, const char *name, const char *text,
             return DL_OK;
         }
     }
-    return dl_err_set(c->err, DL_EUNSUPPORTED,
-                      "safetensors: tensor %s has dtype %.16s, which this version does not know", name, text);
+    return dl_err_set(err, DL_EUNSUPPORTED, "safetensors: tensor %s has dtype %.16s, which this version does not know",
+                      name, text);
 }
 
 static bool name_is_clean(const char *name)
@@ -213,20 +81,19 @@ static bool name_is_clean(const char *name)
 }
 
 /* Shape times dtype must be what the offsets span; products are checked before they can overflow. */
-static enum dl_rc check_size(struct cursor *c, const struct dl_tensor *tensor, const struct dl_safetensors_entry *entry,
-                             uint64_t data_bytes)
+static enum dl_rc check_size(const struct dl_tensor *tensor, const struct dl_safetensors_entry *entry,
+                             uint64_t data_bytes, struct dl_err *err)
 {
     uint64_t elements = 1;
     for (uint32_t i = 0; i < tensor->rank; i++) {
         if (tensor->shape[i] == 0 || tensor->shape[i] > DL_TENSOR_ELEMENTS_MAX / elements) {
-            return dl_err_set(c->err, DL_EINVAL, "safetensors: tensor %s has an empty or too large shape",
-                              tensor->name);
+            return dl_err_set(err, DL_EINVAL, "safetensors: tensor %s has an empty or too large shape", tensor->name);
         }
         elements *= tensor->shape[i];
     }
     uint64_t bytes = elements * entry->value_bytes;
     if (entry->end < entry->begin || entry->end > data_bytes || entry->end - entry->begin != bytes) {
-        return dl_err_set(c->err, DL_EINVAL,
+        return dl_err_set(err, DL_EINVAL,
                           "safetensors: tensor %s needs %llu bytes, its offsets are %llu to %llu of %llu in the file",
                           tensor->name, (unsigned long long)bytes, (unsigned long long)entry->begin,
                           (unsigned long long)entry->end, (unsigned long long)data_bytes);
@@ -235,14 +102,14 @@ static enum dl_rc check_size(struct cursor *c, const struct dl_tensor *tensor, c
 }
 
 /* Nothing here reads tensors of more dimensions than four: the last ones count as one. */
-static enum dl_rc take_shape(struct cursor *c, struct dl_tensor *tensor)
+static enum dl_rc take_shape(const cJSON *list, struct dl_tensor *tensor, struct dl_err *err)
 {
     uint64_t shape[DIMENSIONS_MAX] = {0};
-    enum dl_rc rc = take_integers(c, shape, DIMENSIONS_MAX, &tensor->rank);
+    enum dl_rc rc = take_integers(list, shape, DIMENSIONS_MAX, &tensor->rank, err);
     for (uint32_t i = DL_TENSOR_RANK_MAX; rc == DL_OK && i < tensor->rank; i++) {
         uint64_t *last = &shape[DL_TENSOR_RANK_MAX - 1];
         if (*last > DL_TENSOR_ELEMENTS_MAX || shape[i] > DL_TENSOR_ELEMENTS_MAX / DL_MAX(*last, UINT64_C(1))) {
-            return fail(c, "a shape is too large");
+            return fail(err, "a shape is too large");
         }
         *last *= shape[i];
     }
@@ -252,45 +119,24 @@ static enum dl_rc take_shape(struct cursor *c, struct dl_tensor *tensor)
 }
 
 /* {"dtype": "F32", "shape": [..], "data_offsets": [begin, end]}, in any order, each once. */
-static enum dl_rc take_tensor(struct cursor *c, struct dl_tensor *tensor, struct dl_safetensors_entry *entry,
-                              uint64_t data_bytes)
+static enum dl_rc take_tensor(const cJSON *item, struct dl_tensor *tensor, struct dl_safetensors_entry *entry,
+                              uint64_t data_bytes, struct dl_err *err)
 {
-    char key[32], dtype[32] = "";
+    const char *dtype = dl_json_text(item, "dtype", NULL);
+    const cJSON *shape = dl_json_member(item, "shape"), *range = dl_json_member(item, "data_offsets");
     uint64_t offsets[2] = {0};
     uint32_t offset_count = 0;
-    unsigned seen = 0;
-    if (!take(c, '{')) {
-        return fail(c, "a tensor's description is missing");
+    if (!name_is_clean(item->string) || strlen(item->string) >= sizeof tensor->name) {
+        return fail(err, "a tensor's name is too long, or holds characters outside A-Z a-z 0-9 . _ / -");
     }
-    do {
-        enum dl_rc rc = take_string(c, key, sizeof key);
-        if (rc == DL_OK && !take(c, ':')) {
-            rc = fail(c, "a colon is missing");
-        }
-        if (rc != DL_OK) {
-            return rc;
-        }
-        unsigned bit = 0;
-        if (strcmp(key, "dtype") == 0) {
-            bit = 1;
-            rc = take_string(c, dtype, sizeof dtype);
-        } else if (strcmp(key, "shape") == 0) {
-            bit = 2;
-            rc = take_shape(c, tensor);
-        } else if (strcmp(key, "data_offsets") == 0) {
-            bit = 4;
-            rc = take_integers(c, offsets, 2, &offset_count);
-        }
-        if (rc != DL_OK) {
-            return rc;
-        }
-        if (bit == 0 || (seen & bit) != 0) {
-            return fail(c, "a tensor's description has an unknown or repeated key");
-        }
-        seen |= bit;
-    } while (take(c, ','));
-    if (!take(c, '}') || seen != 7 || offset_count != 2) {
-        return fail(c, "a tensor's description is not complete");
+    memcpy(tensor->name, item->string, strlen(item->string) + 1);
+    if (dtype == NULL || !cJSON_IsArray(shape) || !cJSON_IsArray(range) || cJSON_GetArraySize(range) != 2 ||
+        cJSON_GetArraySize(item) != 3) {
+        return dl_err_set(err, DL_EINVAL, "safetensors: tensor %s is not complete, or has an unknown or repeated key",
+                          tensor->name);
+    }
+    if (take_shape(shape, tensor, err) != DL_OK || take_integers(range, offsets, 2, &offset_count, err) != DL_OK) {
+        return dl_err_wrap(err, "tensor %s", tensor->name);
     }
     if (tensor->rank == 0) { /* A scalar. */
         tensor->rank = 1;
@@ -298,97 +144,30 @@ static enum dl_rc take_tensor(struct cursor *c, struct dl_tensor *tensor, struct
     }
     entry->begin = offsets[0];
     entry->end = offsets[1];
-    enum dl_rc rc = dtype_of(c, tensor->name, dtype, entry);
-    return rc == DL_OK ? check_size(c, tensor, entry, data_bytes) : rc;
+    enum dl_rc rc = dtype_of(tensor->name, dtype, entry, err);
+    return rc == DL_OK ? check_size(tensor, entry, data_bytes, err) : rc;
 }
 
-static enum dl_rc take_metadata(struct cursor *c, struct dl_safetensors *file)
+static enum dl_rc take_metadata(const cJSON *object, struct dl_safetensors *file, struct dl_err *err)
 {
-    if (!take(c, '{')) {
-        return fail(c, "__metadata__ is not an object");
+    if (!cJSON_IsObject(object)) {
+        return fail(err, "__metadata__ is not an object");
     }
-    if (take(c, '}')) {
-        return DL_OK;
-    }
-    do {
-        char key[DL_TENSOR_NAME_MAX], value[TEXT_MAX];
-        enum dl_rc rc = take_text(c, key, sizeof key, true);
-        if (rc == DL_OK && !take(c, ':')) {
-            rc = fail(c, "a colon is missing");
-        }
-        if (rc == DL_OK) {
-            rc = take_text(c, value, sizeof value, true);
-        }
-        if (rc != DL_OK) {
-            return rc;
+    for (const cJSON *item = object->child; item != NULL; item = item->next) {
+        if (!cJSON_IsString(item)) {
+            return fail(err, "a value of __metadata__ is no string");
         }
         if (file->metadata_count == DL_SAFETENSORS_METADATA_MAX) {
             continue;
         }
         struct dl_safetensors_pair *pair = &file->metadata[file->metadata_count++];
-        pair->key = strdup(key);
-        pair->value = strdup(value);
+        pair->key = strndup(item->string, DL_TENSOR_NAME_MAX - 1);
+        pair->value = strndup(item->valuestring, TEXT_MAX - 1);
         if (pair->key == NULL || pair->value == NULL) {
-            return dl_err_set(c->err, DL_ENOMEM, "no memory for safetensors metadata");
+            return dl_err_set(err, DL_ENOMEM, "no memory for safetensors metadata");
         }
-    } while (take(c, ','));
-    return take(c, '}') ? DL_OK : fail(c, "__metadata__ does not end");
-}
-
-static enum dl_rc grow(struct dl_safetensors *file, struct dl_err *err)
-{
-    if (file->count < file->capacity) {
-        return DL_OK;
     }
-    if (file->capacity >= DL_TENSORS_MAX) {
-        (void)dl_err_set(err, DL_EINVAL, "safetensors: more than %d tensors", DL_TENSORS_MAX);
-        return DL_EINVAL;
-    }
-    uint32_t capacity = file->capacity == 0 ? 64 : file->capacity * 2;
-    struct dl_tensor *tensors = realloc(file->tensors, capacity * sizeof *tensors);
-    if (tensors != NULL) {
-        file->tensors = tensors;
-    }
-    struct dl_safetensors_entry *entries = realloc(file->entries, capacity * sizeof *entries);
-    if (entries != NULL) {
-        file->entries = entries;
-    }
-    if (tensors == NULL || entries == NULL) {
-        (void)dl_err_set(err, DL_ENOMEM, "no memory for %u tensors' descriptions", capacity);
-        return DL_ENOMEM;
-    }
-    file->capacity = capacity;
     return DL_OK;
-}
-
-static enum dl_rc take_entry(struct cursor *c, struct dl_safetensors *file, uint64_t data_bytes)
-{
-    char name[DL_TENSOR_NAME_MAX];
-    enum dl_rc rc = take_string(c, name, sizeof name);
-    if (rc == DL_OK && !take(c, ':')) {
-        rc = fail(c, "a colon is missing");
-    }
-    if (rc != DL_OK) {
-        return rc;
-    }
-    if (strcmp(name, "__metadata__") == 0) {
-        return take_metadata(c, file);
-    }
-    if (!name_is_clean(name)) {
-        return fail(c, "a tensor's name holds characters outside A-Z a-z 0-9 . _ / -");
-    }
-    rc = grow(file, c->err);
-    if (rc != DL_OK) {
-        return rc;
-    }
-    struct dl_tensor *tensor = &file->tensors[file->count];
-    memset(tensor, 0, sizeof *tensor);
-    memcpy(tensor->name, name, strlen(name));
-    rc = take_tensor(c, tensor, &file->entries[file->count], data_bytes);
-    if (rc == DL_OK) {
-        file->count++;
-    }
-    return rc;
 }
 
 static int compare_names(const void *a, const void *b, void *context)
@@ -442,24 +221,36 @@ static enum dl_rc check_whole(struct dl_safetensors *file, uint64_t data_bytes, 
     return DL_OK;
 }
 
-static enum dl_rc take_header(struct cursor *c, struct dl_safetensors *file, uint64_t data_bytes)
+static enum dl_rc take_header(const char *text, size_t size, struct dl_safetensors *file, uint64_t data_bytes,
+                              struct dl_err *err)
 {
-    if (!take(c, '{')) {
-        return fail(c, "no JSON object");
+    const char *end = text;
+    DL_AUTO_JSON cJSON *tree = cJSON_ParseWithLengthOpts(text, size, &end, false);
+    while (end < text + size && *end <= ' ') {
+        end++;
     }
-    if (!take(c, '}')) {
-        do {
-            enum dl_rc rc = take_entry(c, file, data_bytes);
-            if (rc != DL_OK) {
-                return rc;
-            }
-        } while (take(c, ','));
-        if (!take(c, '}')) {
-            return fail(c, "the object does not end");
+    if (!cJSON_IsObject(tree) || end != text + size) {
+        return dl_err_set(err, DL_EINVAL, "safetensors header: %s at byte %td",
+                          cJSON_IsObject(tree) ? "text after the object" : "no JSON object", end - text);
+    }
+    size_t room = DL_MIN((size_t)cJSON_GetArraySize(tree) + 1, (size_t)DL_TENSORS_MAX);
+    file->tensors = calloc(room, sizeof *file->tensors);
+    file->entries = calloc(room, sizeof *file->entries);
+    if (file->tensors == NULL || file->entries == NULL) {
+        return dl_err_set(err, DL_ENOMEM, "no memory for %zu tensors' descriptions", room);
+    }
+    enum dl_rc rc = DL_OK;
+    for (const cJSON *item = tree->child; item != NULL && rc == DL_OK; item = item->next) {
+        if (strcmp(item->string, "__metadata__") == 0) {
+            rc = take_metadata(item, file, err);
+        } else if (file->count == room) {
+            rc = dl_err_set(err, DL_EINVAL, "safetensors: more than %d tensors", DL_TENSORS_MAX);
+        } else {
+            rc = take_tensor(item, &file->tensors[file->count], &file->entries[file->count], data_bytes, err);
+            file->count++;
         }
     }
-    skip_space(c);
-    return c->at == c->end ? check_whole(file, data_bytes, c->err) : fail(c, "text after the object");
+    return rc == DL_OK ? check_whole(file, data_bytes, err) : rc;
 }
 
 enum dl_rc dl_safetensors_parse(const char *header, uint64_t header_bytes, uint64_t data_bytes,
@@ -470,8 +261,8 @@ enum dl_rc dl_safetensors_parse(const char *header, uint64_t header_bytes, uint6
         return dl_err_set(err, DL_ENOMEM, "no memory for a safetensors header");
     }
     file->fd = -1;
-    struct cursor cursor = {.start = header, .at = header, .end = header + header_bytes, .err = err};
-    enum dl_rc rc = take_header(&cursor, file, data_bytes);
+    enum dl_rc rc = check_text(header, header + header_bytes, err);
+    rc = rc == DL_OK ? take_header(header, header_bytes, file, data_bytes, err) : rc;
     if (rc != DL_OK) {
         dl_safetensors_close(file);
         return rc;

@@ -184,14 +184,13 @@ static void test_hostile_headers(void)
         {ONE("\"F32\"", "[0]", "[0,0]"), 0, DL_EINVAL, "empty"},
         {ONE("\"F32\"", "[18446744073709551615,2]", "[0,8]"), 8, DL_EINVAL, "too large"},
         {ONE("\"F32\"", "[4294967296,4294967296,2]", "[0,0]"), 8, DL_EINVAL, "too large"},
-        {ONE("\"F32\"", "[18446744073709551616]", "[0,8]"), 8, DL_EINVAL, "64 bits"},
+        {ONE("\"F32\"", "[18446744073709551616]", "[0,8]"), 8, DL_EINVAL, "too large"},
         {ONE("\"F32\"", "[-2]", "[0,8]"), 8, DL_EINVAL, "whole number"},
-        {ONE("\"F32\"", "[2.0]", "[0,8]"), 8, DL_EINVAL, "does not end"},
+        {ONE("\"F32\"", "[2.0]", "[0,8]"), 8, DL_EINVAL, "whole number"},
         {ONE("\"F32\"", "[1,1,1,1,2]", "[0,8]"), 8, DL_OK, NULL},
         {ONE("\"F32\"", "[1,1,1,1099511627776,1099511627776]", "[0,8]"), 8, DL_EINVAL, "too large"},
         {ONE("\"F32\"", "[1,1,1,1,1,1,1,1,2]", "[0,8]"), 8, DL_EINVAL, "too long"},
-        {ONE("\"F32\"", "[2]", "[0,9007199254740993]"), 8, DL_EINVAL,
-         "9007199254740993"}, /* 2^53 + 1: not as double. */
+        {ONE("\"F32\"", "[2]", "[0,9007199254740993]"), 8, DL_EINVAL, "too large"}, /* 2^53 + 1: not as double. */
         {ONE("\"F32\"", "[2]", "[0]"), 8, DL_EINVAL, "not complete"},
         {"{\"x\":{\"dtype\":\"F32\",\"shape\":[2]}}", 8, DL_EINVAL, "not complete"},
         {"{\"x\":{\"dtype\":\"F32\",\"dtype\":\"F32\",\"shape\":[2],\"data_offsets\":[0,8]}}", 8, DL_EINVAL,
@@ -210,7 +209,7 @@ static void test_hostile_headers(void)
         {"[]", 0, DL_EINVAL, "object"},
         {"", 0, DL_EINVAL, "object"},
         {"{\"x", 0, DL_EINVAL, "does not end"},
-        {"{}x", 0, DL_EINVAL, "after the object"},
+        {"{}x", 0, DL_EINVAL, "no string, list, object"},
         {"{},", 0, DL_EINVAL, "after the object"},
     };
     for (size_t i = 0; i < DL_COUNT_OF(cases); i++) {
