@@ -10,9 +10,7 @@ static enum dl_rc query_number(const struct dl_tape_db *tape, const char *sql, u
     if (rc != DL_OK) {
         return rc;
     }
-    if (sqlite3_bind_parameter_count(row) > 0) {
-        sqlite3_bind_int64(row, 1, (sqlite3_int64)argument);
-    }
+    SQL_BIND(row, SQL_INT(argument));
     if (sqlite3_step(row) != SQLITE_ROW) {
         return dl_tape_db_fail(tape, "the lineage", err);
     }

@@ -7,6 +7,7 @@
 
 #include "common/err.h"
 #include "common/spec/spec.h"
+#include "common/sql.h"
 #include "common/tensor/layout.h"
 
 struct dl_tape_db {

@@ -159,7 +159,7 @@ static void put_series(struct writer *w, const char *evaluations)
     }
     begin_columns(w, "intervals", series);
     dl_json_object_end(&w->json);
-    sqlite3_bind_text(losses, 1, evaluations != NULL ? evaluations : "", -1, SQLITE_STATIC);
+    SQL_BIND(losses, SQL_TEXT(evaluations != NULL ? evaluations : ""));
     begin_columns(w, "validation", losses);
     dl_json_object_end(&w->json);
 }
@@ -172,7 +172,7 @@ static void put_learners(struct writer *w)
     while (next_row(w, learner)) {
         dl_json_object_begin(&w->json, NULL);
         put_members(w, learner);
-        sqlite3_bind_int64(its_spans, 1, sqlite3_column_int64(learner, 0));
+        SQL_BIND(its_spans, SQL_INT(sqlite3_column_int64(learner, 0)));
         begin_columns(w, "spans", its_spans);
         dl_json_object_end(&w->json);
         dl_json_object_end(&w->json);
@@ -187,7 +187,7 @@ static void put_rounds(struct writer *w)
     begin_columns(w, "recentRounds", recent);
     dl_json_array_begin(&w->json, "learners");
     while (next_row(w, recent)) {
-        sqlite3_bind_int64(its_learners, 1, sqlite3_column_int64(recent, 0));
+        SQL_BIND(its_learners, SQL_INT(sqlite3_column_int64(recent, 0)));
         put_column(w, NULL, its_learners, 0);
     }
     dl_json_array_end(&w->json);

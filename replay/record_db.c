@@ -226,8 +226,7 @@ static enum dl_rc read_pushes(struct tape *tape, struct sim_commit *commit, sqli
 {
     struct sim_record *record = tape->record;
     sqlite3_reset(row);
-    sqlite3_bind_int64(row, 1, commit->fragment);
-    sqlite3_bind_int64(row, 2, (sqlite3_int64)commit->version);
+    SQL_BIND(row, SQL_INT(commit->fragment), SQL_INT(commit->version));
     commit->first_push = record->push_count;
     int code = sqlite3_step(row);
     for (; code == SQLITE_ROW; code = sqlite3_step(row)) {
@@ -404,8 +403,7 @@ static enum dl_rc find_checkpoint(struct tape *tape, const char *name, uint64_t 
     if (rc != DL_OK) {
         return rc;
     }
-    sqlite3_bind_text(row, 1, name, -1, SQLITE_STATIC);
-    sqlite3_bind_int(row, 2, SY_CHECKPOINT_COUNTER_BITS);
+    SQL_BIND(row, SQL_TEXT(name), SQL_INT(SY_CHECKPOINT_COUNTER_BITS));
     if (sqlite3_step(row) != SQLITE_ROW) {
         return dl_tape_db_fail(&tape->db, "checkpoints", err);
     }
@@ -421,7 +419,7 @@ static enum dl_rc read_checkpoint(struct tape *tape, uint64_t id, uint64_t *vers
     if (rc != DL_OK) {
         return rc;
     }
-    sqlite3_bind_int64(row, 1, (sqlite3_int64)id);
+    SQL_BIND(row, SQL_INT(id));
     int code = sqlite3_step(row);
     for (; code == SQLITE_ROW; code = sqlite3_step(row)) {
         if (u32(row, 0) < tape->record->layout->fragment_count) {

@@ -32,8 +32,8 @@ static enum dl_rc skip_epochs(const struct sy_archive *archive, const struct dl_
     if (rc != DL_OK) {
         return rc;
     }
-    sqlite3_bind_int64(update, 1, (sqlite3_int64)(archive->catalog.entries[0].id >> SY_CHECKPOINT_COUNTER_BITS));
-    sqlite3_bind_int(update, 2, SY_STORE_EPOCH_GAP);
+    SQL_BIND(update, SQL_INT((archive->catalog.entries[0].id >> SY_CHECKPOINT_COUNTER_BITS)),
+             SQL_INT(SY_STORE_EPOCH_GAP));
     bool is_done =
         sqlite3_step(update) == SQLITE_DONE &&
         sqlite3_exec(sqlite3_db_handle(update), "DELETE FROM meta WHERE key = 'run'", NULL, NULL, NULL) == SQLITE_OK;

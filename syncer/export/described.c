@@ -79,7 +79,7 @@ enum dl_rc sy_described_init(const struct dl_tape_db *tape, uint64_t checkpoint,
     if (rc != DL_OK) {
         return rc;
     }
-    sqlite3_bind_int64(out->row, 1, checkpoint != 0 ? (sqlite3_int64)checkpoint : INT64_MAX);
+    SQL_BIND(out->row, SQL_INT(checkpoint != 0 ? (sqlite3_int64)checkpoint : INT64_MAX));
     if (sqlite3_step(out->row) != SQLITE_ROW) {
         return dl_tape_db_fail(tape, "the layout", err);
     }

@@ -200,7 +200,7 @@ static enum dl_rc read_parts(struct job *job, uint64_t id, struct dl_err *err)
                            " ON c.fragment = p.fragment AND c.version = p.version AND c.kept = 1 WHERE p.id = ?",
                            &statement, err);
         if (rc == DL_OK && id != 0) {
-            sqlite3_bind_int64(statement, 1, (sqlite3_int64)id);
+            SQL_BIND(statement, SQL_INT(id));
         }
         while (rc == DL_OK && sqlite3_step(statement) == SQLITE_ROW) {
             uint32_t fragment = (uint32_t)sqlite3_column_int(statement, 0);
@@ -463,7 +463,7 @@ static enum dl_rc make_label(const struct job *job, uint64_t id, struct dl_expor
     }
     rc = rc == DL_OK ? dl_tape_db_job(tape, &spec, err) : rc;
     if (rc == DL_OK) {
-        sqlite3_bind_int64(row, 1, (sqlite3_int64)id);
+        SQL_BIND(row, SQL_INT(id));
         rc = sqlite3_step(row) == SQLITE_ROW ? DL_OK : dl_tape_db_fail(tape, "the totals", err);
         label->tokens = (uint64_t)sqlite3_column_int64(row, 0);
         uint64_t tokens_max = spec->training.token_budget, rounds_max = spec->training.round_budget;

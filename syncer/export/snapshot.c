@@ -81,8 +81,7 @@ static enum dl_rc find_version(const struct dl_tape_db *tape, uint64_t checkpoin
     if (rc != DL_OK) {
         return rc;
     }
-    sqlite3_bind_int64(row, 1, from);
-    sqlite3_bind_int64(row, 2, (sqlite3_int64)checkpoint);
+    SQL_BIND(row, SQL_INT(from), SQL_INT(checkpoint));
     int code = sqlite3_step(row);
     if (code != SQLITE_ROW) {
         return code == SQLITE_DONE ? DL_AGAIN : dl_tape_db_fail(tape, "commits", err);
@@ -136,7 +135,7 @@ static enum dl_rc check_complete(const struct dl_tape_db *tape, uint64_t checkpo
     if (rc != DL_OK || checkpoint == 0) {
         return rc;
     }
-    sqlite3_bind_int64(row, 1, (sqlite3_int64)checkpoint);
+    SQL_BIND(row, SQL_INT(checkpoint));
     return sqlite3_step(row) == SQLITE_ROW ? DL_OK : dl_err_set(err, DL_ENOTFOUND, "the checkpoint has been removed");
 }
 

@@ -55,7 +55,7 @@ static enum dl_rc find_outdated(struct sy_server *server, struct dl_tape_db *tap
     for (uint32_t i = 0; rc == DL_OK && i < sites->grants.count; i++) {
         struct dl_spec *then = NULL;
         sqlite3_reset(row);
-        sqlite3_bind_int64(row, 1, (sqlite3_int64)sites->grants.items[i].serial);
+        SQL_BIND(row, SQL_INT(sites->grants.items[i].serial));
         const char *text = sqlite3_step(row) == SQLITE_ROW ? (const char *)sqlite3_column_text(row, 0) : NULL;
         rc = text != NULL ? dl_spec_parse_recorded(text, strlen(text), "the job in the tape", &then, err) : DL_OK;
         if (then != NULL) {

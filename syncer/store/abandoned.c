@@ -26,7 +26,7 @@ static enum dl_rc write_list(struct sy_store *store, const struct sy_abandoned *
         return rc;
     }
     sy_abandoned_write(list, text);
-    bind_text(statement, 1, text);
+    SQL_BIND(statement, SQL_TEXT(text));
     return run(store, statement, "writing the abandoned code", err);
 }
 
@@ -58,8 +58,7 @@ enum dl_rc sy_store_abandon_code(struct sy_store *store, uint64_t checkpoint, st
     if (rc != DL_OK) {
         return rc;
     }
-    bind_u64(statement, 1, checkpoint);
-    bind_u64(statement, 2, DL_GRANT_IDS_FIRST);
+    SQL_BIND(statement, SQL_INT(checkpoint), SQL_INT(DL_GRANT_IDS_FIRST));
     int code;
     while ((code = sqlite3_step(statement)) == SQLITE_ROW) {
         sy_abandoned_add(&list, sy_code_digest((const char *)sqlite3_column_text(statement, 0)), store->totals.tokens);

@@ -7,15 +7,8 @@
 static enum dl_rc add_stretch(struct sy_store *store, uint32_t fragment, uint64_t low, uint64_t high,
                               struct dl_err *err)
 {
-    AUTO_STATEMENT *statement = NULL;
-    enum dl_rc rc = prepare(store, "INSERT INTO temp.surviving VALUES(?, ?, ?)", &statement, err);
-    if (rc == DL_OK) {
-        bind_u64(statement, 1, fragment);
-        bind_u64(statement, 2, low);
-        bind_u64(statement, 3, high);
-        rc = run(store, statement, "noting what survives", err);
-    }
-    return rc;
+    return run_each(store, "INSERT INTO temp.surviving VALUES(?, ?, ?)",
+                    SQL_VALUES(SQL_INT(fragment), SQL_INT(low), SQL_INT(high)), "noting what survives", err);
 }
 
 /* Some versions repeat an older one, because a file was damaged or the job was rolled back. Finds the newest of these
@@ -35,8 +28,7 @@ static enum dl_rc find_source(struct sy_store *store, uint32_t fragment, uint64_
     if (rc != DL_OK) {
         return rc;
     }
-    bind_u64(statement, 1, fragment);
-    bind_u64(statement, 2, version);
+    SQL_BIND(statement, SQL_INT(fragment), SQL_INT(version));
     int code = sqlite3_step(statement);
     if (code == SQLITE_ROW) {
         *made = column_u64(statement, 0);
@@ -77,7 +69,7 @@ enum dl_rc sy_store_note_ancestors(struct sy_store *store, uint64_t checkpoint, 
     if (rc != DL_OK) {
         return rc;
     }
-    bind_u64(pinned, 1, checkpoint);
+    SQL_BIND(pinned, SQL_INT(checkpoint));
     int code = sqlite3_step(pinned);
     for (; rc == DL_OK && code == SQLITE_ROW; code = sqlite3_step(pinned)) {
         rc = note_history(store, (uint32_t)column_u64(pinned, 0), column_u64(pinned, 1), err);

@@ -100,9 +100,8 @@ static enum dl_rc insert(struct sy_store *store, const struct sy_store_bookmark 
                             " ON CONFLICT(key, position) DO UPDATE SET state = excluded.state",
                             &statement, err);
     for (; rc == DL_OK && bookmark != NULL; bookmark = bookmark->next) {
-        bind_u64(statement, 1, bookmark->key);
-        bind_u64(statement, 2, bookmark->position);
-        sqlite3_bind_blob(statement, 3, bookmark->state, (int)bookmark->size, SQLITE_STATIC);
+        SQL_BIND(statement, SQL_INT(bookmark->key), SQL_INT(bookmark->position),
+                 SQL_BLOB(bookmark->state, bookmark->size));
         rc = run(store, statement, WHAT, err);
     }
     return rc;
@@ -118,7 +117,7 @@ enum dl_rc sy_store_bookmarks_write(struct sy_store *store, struct dl_err *err)
     free_all(waiting);
     uint64_t bytes_max = store->window_bytes > 0 ? store->window_bytes : SY_STORE_WINDOW_BYTES;
     rc = rc == DL_OK ? exec(store, hold_recent, WHAT, err) : rc;
-    rc = rc == DL_OK ? run_each(store, evict, bytes_max, WHAT, err) : rc;
+    rc = rc == DL_OK ? run_each(store, evict, SQL_VALUES(SQL_INT(bytes_max)), WHAT, err) : rc;
     if (rc == DL_OK && sqlite3_changes(store->db) > 0) {
         dl_warn_some("the states of the data iterators do not all fit, so a rollback or a replacement may reread data: "
                      "make them smaller bytes_max=%" PRIu64,
@@ -129,7 +128,7 @@ enum dl_rc sy_store_bookmarks_write(struct sy_store *store, struct dl_err *err)
 
 enum dl_rc sy_store_bookmarks_hold(struct sy_store *store, uint64_t checkpoint, struct dl_err *err)
 {
-    return run_each(store, hold_for_checkpoint, checkpoint, WHAT, err);
+    return run_each(store, hold_for_checkpoint, SQL_VALUES(SQL_INT(checkpoint)), WHAT, err);
 }
 
 void sy_store_bookmarks_close(struct sy_store *store)
@@ -151,8 +150,7 @@ enum dl_rc sy_store_find_bookmark(struct sy_store *store, uint64_t key, uint64_t
                               &row, err);
     }
     if (rc == DL_OK) {
-        bind_u64(row, 1, key);
-        bind_u64(row, 2, position);
+        SQL_BIND(row, SQL_INT(key), SQL_INT(position));
         int code = sqlite3_step(row);
         if (code == SQLITE_ROW) {
             const void *bytes = sqlite3_column_blob(row, 0);

@@ -50,8 +50,7 @@ enum dl_rc sy_chain_find(sqlite3 *db, uint32_t fragment, uint64_t version, uint3
     bool has_deltas = sqlite3_table_column_metadata(db, "main", "commits", "delta", NULL, NULL, NULL, NULL, NULL) == 0;
     int code = sqlite3_prepare_v2(db, has_deltas ? ROWS_WITH("delta, codec") : ROWS_WITH("'', 0"), -1, &row, NULL);
     if (code == SQLITE_OK) {
-        sqlite3_bind_int64(row, 1, fragment);
-        sqlite3_bind_int64(row, 2, (sqlite3_int64)version);
+        SQL_BIND(row, SQL_INT(fragment), SQL_INT(version));
         code = sqlite3_step(row);
     }
     for (uint64_t at = version; code == SQLITE_ROW && (uint64_t)sqlite3_column_int64(row, 0) == at; at--) {

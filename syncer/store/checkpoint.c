@@ -38,9 +38,8 @@ static enum dl_rc pin_fragments(struct sy_store *store, const struct sy_store_ch
                             " WHERE fragment = ?2 AND version = ?3 AND kept = 1",
                             &statement, err);
     for (uint32_t i = 0; rc == DL_OK && i < checkpoint->fragment_count; i++) {
-        bind_u64(statement, 1, checkpoint->id);
-        bind_u64(statement, 2, checkpoint->fragments[i].fragment);
-        bind_u64(statement, 3, checkpoint->fragments[i].version);
+        SQL_BIND(statement, SQL_INT(checkpoint->id), SQL_INT(checkpoint->fragments[i].fragment),
+                 SQL_INT(checkpoint->fragments[i].version));
         rc = run(store, statement, "pinning a version", err);
         if (rc == DL_OK && sqlite3_changes(store->db) == 0) {
             rc = dl_err_set(err, DL_ENOTFOUND, "fragment %" PRIu32 " version %" PRIu64 " is not kept any more",
@@ -54,47 +53,28 @@ static enum dl_rc pin_fragments(struct sy_store *store, const struct sy_store_ch
 static enum dl_rc judge_body(struct sy_store *store, const void *arg, struct dl_err *err)
 {
     const struct sy_store_checkpoint *checkpoint = arg;
-    AUTO_STATEMENT *statement = NULL;
-    enum dl_rc rc = prepare(store,
-                            "INSERT INTO checkpoint_losses VALUES(?, ?)"
-                            " ON CONFLICT(id) DO UPDATE SET loss = max(loss, excluded.loss)",
-                            &statement, err);
-    if (rc == DL_OK) {
-        bind_u64(statement, 1, checkpoint->id);
-        sqlite3_bind_double(statement, 2, checkpoint->loss);
-        rc = run(store, statement, "judging a checkpoint", err);
-    }
-    return rc;
+    return run_each(store,
+                    "INSERT INTO checkpoint_losses VALUES(?, ?)"
+                    " ON CONFLICT(id) DO UPDATE SET loss = max(loss, excluded.loss)",
+                    SQL_VALUES(SQL_INT(checkpoint->id), SQL_REAL(checkpoint->loss)), "judging a checkpoint", err);
 }
 
 /* Keeps what the outer step's schedule depends on, as of the last commit. */
 static enum dl_rc pin_stage(struct sy_store *store, uint64_t id, struct dl_err *err)
 {
-    AUTO_STATEMENT *statement = NULL;
-    enum dl_rc rc = prepare(store, "INSERT OR REPLACE INTO checkpoint_stages VALUES(?, ?, ?)", &statement, err);
-    if (rc == DL_OK) {
-        bind_u64(statement, 1, id);
-        bind_u64(statement, 2, store->totals.stage);
-        sqlite3_bind_double(statement, 3, store->totals.job_steps);
-        rc = run(store, statement, "writing a checkpoint's stage", err);
-    }
-    return rc;
+    return run_each(store, "INSERT OR REPLACE INTO checkpoint_stages VALUES(?, ?, ?)",
+                    SQL_VALUES(SQL_INT(id), SQL_INT(store->totals.stage), SQL_REAL(store->totals.job_steps)),
+                    "writing a checkpoint's stage", err);
 }
 
 static enum dl_rc pin_body(struct sy_store *store, const void *arg, struct dl_err *err)
 {
     const struct sy_store_checkpoint *checkpoint = arg;
-    AUTO_STATEMENT *statement = NULL;
-    enum dl_rc rc = prepare(store, "INSERT OR REPLACE INTO checkpoints VALUES(?, ?, ?, ?, ?, ?, 0)", &statement, err);
-    if (rc == DL_OK) {
-        bind_u64(statement, 1, checkpoint->id);
-        bind_text(statement, 2, checkpoint->name);
-        sqlite3_bind_int64(statement, 3, checkpoint->wall_ns);
-        bind_u64(statement, 4, store->epoch);
-        bind_u64(statement, 5, checkpoint->rounds_merged);
-        bind_u64(statement, 6, checkpoint->tokens);
-        rc = run(store, statement, "writing a checkpoint", err);
-    }
+    enum dl_rc rc =
+        run_each(store, "INSERT OR REPLACE INTO checkpoints VALUES(?, ?, ?, ?, ?, ?, 0)",
+                 SQL_VALUES(SQL_INT(checkpoint->id), SQL_TEXT(checkpoint->name), SQL_INT(checkpoint->wall_ns),
+                            SQL_INT(store->epoch), SQL_INT(checkpoint->rounds_merged), SQL_INT(checkpoint->tokens)),
+                 "writing a checkpoint", err);
     rc = rc == DL_OK ? pin_fragments(store, checkpoint, err) : rc;
     rc = rc == DL_OK ? pin_stage(store, checkpoint->id, err) : rc;
     rc = rc == DL_OK ? sy_store_bookmarks_hold(store, checkpoint->id, err) : rc;
@@ -132,12 +112,8 @@ static enum dl_rc write_learners(struct sy_store *store, const struct sy_store_c
         prepare(store, "INSERT OR REPLACE INTO checkpoint_learners VALUES(?, ?, ?, ?, ?, ?)", &statement, err);
     for (uint32_t i = 0; rc == DL_OK && i < cut->learner_count; i++) {
         const struct sy_store_cut_learner *learner = &cut->learners[i];
-        bind_u64(statement, 1, cut->id);
-        bind_text(statement, 2, learner->uid);
-        bind_hex(statement, 3, learner->nonce);
-        bind_u64(statement, 4, learner->learner);
-        bind_u64(statement, 5, learner->step);
-        bind_u64(statement, 6, learner->tokens);
+        SQL_BIND(statement, SQL_INT(cut->id), SQL_TEXT(learner->uid), SQL_HEX(learner->nonce),
+                 SQL_INT(learner->learner), SQL_INT(learner->step), SQL_INT(learner->tokens));
         rc = run(store, statement, "writing a checkpoint's learners", err);
     }
     return rc;
@@ -150,13 +126,8 @@ static enum dl_rc write_channels(struct sy_store *store, const struct sy_store_c
         prepare(store, "INSERT OR REPLACE INTO checkpoint_channels VALUES(?, ?, ?, ?, ?, ?, ?)", &statement, err);
     for (uint32_t i = 0; rc == DL_OK && i < cut->push_count; i++) {
         const struct sy_store_cut_push *push = &cut->pushes[i];
-        bind_u64(statement, 1, cut->id);
-        bind_text(statement, 2, push->uid);
-        bind_hex(statement, 3, push->nonce);
-        bind_u64(statement, 4, push->fragment);
-        bind_u64(statement, 5, push->round);
-        bind_u64(statement, 6, push->facts.base_version);
-        bind_u64(statement, 7, push->facts.tokens);
+        SQL_BIND(statement, SQL_INT(cut->id), SQL_TEXT(push->uid), SQL_HEX(push->nonce), SQL_INT(push->fragment),
+                 SQL_INT(push->round), SQL_INT(push->facts.base_version), SQL_INT(push->facts.tokens));
         rc = run(store, statement, "writing a checkpoint's channels", err);
     }
     return rc;
@@ -165,12 +136,8 @@ static enum dl_rc write_channels(struct sy_store *store, const struct sy_store_c
 static enum dl_rc complete_body(struct sy_store *store, const void *arg, struct dl_err *err)
 {
     const struct sy_store_cut *cut = arg;
-    AUTO_STATEMENT *statement = NULL;
-    enum dl_rc rc = prepare(store, "UPDATE checkpoints SET complete = 1 WHERE id = ?", &statement, err);
-    if (rc == DL_OK) {
-        bind_u64(statement, 1, cut->id);
-        rc = run(store, statement, "completing a checkpoint", err);
-    }
+    enum dl_rc rc = run_each(store, "UPDATE checkpoints SET complete = 1 WHERE id = ?", SQL_VALUES(SQL_INT(cut->id)),
+                             "completing a checkpoint", err);
     if (rc != DL_OK || sqlite3_changes(store->db) == 0) {
         return rc; /* The checkpoint was deleted meanwhile. */
     }
@@ -190,13 +157,7 @@ enum dl_rc sy_store_complete(struct sy_store *store, const struct sy_store_cut *
 
 static enum dl_rc delete_rows(struct sy_store *store, const char *sql, uint64_t id, struct dl_err *err)
 {
-    AUTO_STATEMENT *statement = NULL;
-    enum dl_rc rc = prepare(store, sql, &statement, err);
-    if (rc == DL_OK) {
-        bind_u64(statement, 1, id);
-        rc = run(store, statement, "removing a checkpoint", err);
-    }
-    return rc;
+    return run_each(store, sql, SQL_VALUES(SQL_INT(id)), "removing a checkpoint", err);
 }
 
 static enum dl_rc unpin_body(struct sy_store *store, const void *arg, struct dl_err *err)
@@ -233,7 +194,7 @@ enum dl_rc sy_store_unpin(struct sy_store *store, uint64_t id, struct dl_err *er
 static enum dl_rc confirm_body(struct sy_store *store, const void *arg, struct dl_err *err)
 {
     return run_each(store, "INSERT OR IGNORE INTO good_checkpoints SELECT id FROM checkpoints WHERE id = ?1",
-                    *(const uint64_t *)arg, "confirming a checkpoint", err);
+                    SQL_VALUES(SQL_INT(*(const uint64_t *)arg)), "confirming a checkpoint", err);
 }
 
 enum dl_rc sy_store_confirm(struct sy_store *store, uint64_t id, struct dl_err *err)
@@ -254,7 +215,7 @@ enum dl_rc sy_retention_read(sqlite3 *db, struct sy_retention *out, struct dl_er
     }
     int code =
         sqlite3_prepare_v2(db, "SELECT target, newest FROM rollbacks ORDER BY seq DESC LIMIT ?", -1, &rollbacks, NULL);
-    code = code == SQLITE_OK ? sqlite3_bind_int(rollbacks, 1, SY_RETENTION_ROLLBACKS_MAX) : code;
+    SQL_BIND(rollbacks, SQL_INT(SY_RETENTION_ROLLBACKS_MAX));
     for (code = code == SQLITE_OK ? sqlite3_step(rollbacks) : code; code == SQLITE_ROW;
          code = sqlite3_step(rollbacks)) {
         out->rollbacks[out->rollback_count++] =
@@ -287,7 +248,7 @@ static enum dl_rc read_versions(struct sy_store *store, struct sy_store_checkpoi
     if (rc != DL_OK) {
         return rc;
     }
-    bind_u64(statement, 1, checkpoint->id);
+    SQL_BIND(statement, SQL_INT(checkpoint->id));
     int code = sqlite3_step(statement);
     for (; code == SQLITE_ROW && checkpoint->fragment_count < DL_SPEC_FRAGMENTS_MAX; code = sqlite3_step(statement)) {
         checkpoint->fragments[checkpoint->fragment_count++] = (struct sy_store_pinned){
@@ -308,7 +269,7 @@ static enum dl_rc list(struct sy_store *store, struct sy_store_checkpoint *out, 
     if (rc != DL_OK) {
         return rc;
     }
-    bind_u64(statement, 1, most);
+    SQL_BIND(statement, SQL_INT(most));
     int code = sqlite3_step(statement);
     for (; rc == DL_OK && code == SQLITE_ROW && *count < most; code = sqlite3_step(statement)) {
         struct sy_store_checkpoint *checkpoint = &out[(*count)++];

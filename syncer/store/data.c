@@ -35,16 +35,10 @@ static enum dl_rc read_newest(struct sy_store *store, struct sy_store_data *out,
 
 static enum dl_rc write_row(struct sy_store *store, const struct sy_store_data *data, struct dl_err *err)
 {
-    AUTO_STATEMENT *statement = NULL;
-    enum dl_rc rc = prepare(store, "INSERT OR REPLACE INTO data VALUES(?, ?, ?, ?)", &statement, err);
-    if (rc != DL_OK) {
-        return rc;
-    }
-    bind_u64(statement, 1, data->revision);
-    bind_u64(statement, 2, data->first);
-    bind_u64(statement, 3, store->epoch);
-    bind_text(statement, 4, data->identity);
-    return run(store, statement, "writing the data's identity", err);
+    return run_each(
+        store, "INSERT OR REPLACE INTO data VALUES(?, ?, ?, ?)",
+        SQL_VALUES(SQL_INT(data->revision), SQL_INT(data->first), SQL_INT(store->epoch), SQL_TEXT(data->identity)),
+        "writing the data's identity", err);
 }
 
 /* Begins a new revision of the data. A job's first one begins at position 0, whatever its number. */
@@ -77,7 +71,7 @@ static enum dl_rc open_data(struct sy_store *store, uint32_t revision, struct sy
         rc = begin_revision(store, revision, out, err);
     }
     return rc == DL_OK && out->first > 0
-               ? run_each(store, drop_sql, out->first, "leaving data of an older revision", err)
+               ? run_each(store, drop_sql, SQL_VALUES(SQL_INT(out->first)), "leaving data of an older revision", err)
                : rc;
 }
 
@@ -146,8 +140,7 @@ static enum dl_rc write_left(struct sy_store *store, uint64_t first, uint64_t en
     if (rc != DL_OK) {
         return rc;
     }
-    bind_u64(statement, 1, first);
-    bind_u64(statement, 2, end);
+    SQL_BIND(statement, SQL_INT(first), SQL_INT(end));
     size_t before = out->size;
     while (sqlite3_step(statement) == SQLITE_ROW && out->size - before < LEFT_BYTES_MAX - 32) {
         dl_buf_printf(out, "%s%" PRIu64 "+%" PRIu64, out->size > before ? "," : "", column_u64(statement, 0) - first,

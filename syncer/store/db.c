@@ -42,7 +42,7 @@ static enum dl_rc read_meta(struct sy_store *store, const char *key, char *out, 
     if (rc != DL_OK) {
         return rc;
     }
-    bind_text(statement, 1, key);
+    SQL_BIND(statement, SQL_TEXT(key));
     out[0] = '\0';
     int code = sqlite3_step(statement);
     if (code == SQLITE_ROW) {
@@ -53,14 +53,8 @@ static enum dl_rc read_meta(struct sy_store *store, const char *key, char *out, 
 
 static enum dl_rc write_meta(struct sy_store *store, const char *key, const char *value, struct dl_err *err)
 {
-    AUTO_STATEMENT *statement = NULL;
-    enum dl_rc rc = prepare(store, "INSERT OR REPLACE INTO meta VALUES(?, ?)", &statement, err);
-    if (rc == DL_OK) {
-        bind_text(statement, 1, key);
-        bind_text(statement, 2, value);
-        rc = run(store, statement, "writing meta", err);
-    }
-    return rc;
+    return run_each(store, "INSERT OR REPLACE INTO meta VALUES(?, ?)", SQL_VALUES(SQL_TEXT(key), SQL_TEXT(value)),
+                    "writing meta", err);
 }
 
 /* Checks that `key` (job or shard) has our value, or writes it in a new folder: a folder belongs to one job
@@ -94,9 +88,7 @@ static enum dl_rc raise_epoch(struct sy_store *store, struct dl_err *err)
         rc = prepare(store, "INSERT INTO epochs VALUES(?, ?, ?)", &statement, err);
     }
     if (rc == DL_OK) {
-        bind_u64(statement, 1, store->epoch);
-        sqlite3_bind_int64(statement, 2, dl_wall_ns());
-        sqlite3_bind_int(statement, 3, getpid());
+        SQL_BIND(statement, SQL_INT(store->epoch), SQL_INT(dl_wall_ns()), SQL_INT(getpid()));
         rc = run(store, statement, "writing the epoch", err);
     }
     return rc;
@@ -223,24 +215,12 @@ static enum dl_rc write_participants(struct sy_store *store, const struct sy_sto
         &statement, err);
     for (uint32_t i = 0; rc == DL_OK && i < commit->participant_count; i++) {
         const struct sy_store_participant *who = &commit->participants[i];
-        bind_u64(statement, 1, commit->fragment);
-        bind_u64(statement, 2, commit->version);
-        bind_u64(statement, 3, who->learner);
-        bind_u64(statement, 4, who->admission);
-        bind_text(statement, 5, who->uid);
-        bind_hex(statement, 6, who->nonce);
-        bind_u64(statement, 7, who->facts.step);
-        bind_u64(statement, 8, who->facts.base_version);
-        bind_u64(statement, 9, who->facts.steps);
-        bind_u64(statement, 10, who->facts.tokens);
-        sqlite3_bind_double(statement, 11, who->weight);
-        sqlite3_bind_double(statement, 12, who->norm);
-        bind_u64(statement, 13, who->facts.lease);
-        bind_u64(statement, 14, who->facts.cursor);
-        sqlite3_bind_double(statement, 15, who->trimmed);
-        bind_u64(statement, 16, who->skips_buffers);
-        bind_u64(statement, 17, who->sum);
-        bind_text(statement, 18, who->spread != NULL ? who->spread : "");
+        SQL_BIND(statement, SQL_INT(commit->fragment), SQL_INT(commit->version), SQL_INT(who->learner),
+                 SQL_INT(who->admission), SQL_TEXT(who->uid), SQL_HEX(who->nonce), SQL_INT(who->facts.step),
+                 SQL_INT(who->facts.base_version), SQL_INT(who->facts.steps), SQL_INT(who->facts.tokens),
+                 SQL_REAL(who->weight), SQL_REAL(who->norm), SQL_INT(who->facts.lease), SQL_INT(who->facts.cursor),
+                 SQL_REAL(who->trimmed), SQL_INT(who->skips_buffers), SQL_INT(who->sum),
+                 SQL_TEXT(who->spread != NULL ? who->spread : ""));
         rc = run(store, statement, "writing participants", err);
     }
     return rc;
@@ -262,14 +242,9 @@ static enum dl_rc write_events(struct sy_store *store, struct dl_err *err)
                             &statement, err);
     for (uint32_t i = 0; rc == DL_OK && i < store->events_writing; i++) {
         const struct sy_store_event *event = &store->events[i];
-        bind_u64(statement, 1, store->epoch);
-        sqlite3_bind_int64(statement, 2, event->wall_ns);
-        bind_text(statement, 3, event->kind);
-        bind_u64(statement, 4, event->learner);
-        bind_u64(statement, 5, event->admission);
-        bind_text(statement, 6, event->uid);
-        bind_u64(statement, 7, event->step);
-        bind_text(statement, 8, event->text);
+        SQL_BIND(statement, SQL_INT(store->epoch), SQL_INT(event->wall_ns), SQL_TEXT(event->kind),
+                 SQL_INT(event->learner), SQL_INT(event->admission), SQL_TEXT(event->uid), SQL_INT(event->step),
+                 SQL_TEXT(event->text));
         rc = run(store, statement, "writing events", err);
     }
     return rc;
@@ -285,24 +260,14 @@ static void note_dropped(struct sy_store *store, const char *file)
     }
 }
 
-static enum dl_rc prepare_with(struct sy_store *store, const char *sql, const uint64_t *values, int count,
-                               sqlite3_stmt **out, struct dl_err *err)
-{
-    enum dl_rc rc = prepare(store, sql, out, err);
-    for (int i = 0; rc == DL_OK && i < count; i++) {
-        bind_u64(*out, i + 1, values[i]);
-    }
-    return rc;
-}
-
 /* Runs `query`, which returns `file` and `delta`, and then `change`, which drops the same rows. Both take `values` as
  * parameters. Once the transaction is durable, the files can be removed. RHEL 9's SQLite has no RETURNING clause. */
-static enum dl_rc drop_files(struct sy_store *store, const char *query, const char *change, const uint64_t *values,
-                             int count, struct dl_err *err)
+static enum dl_rc drop_files(struct sy_store *store, const char *query, const char *change,
+                             const struct dl_sql_value *values, struct dl_err *err)
 {
     AUTO_STATEMENT *rows = NULL;
-    AUTO_STATEMENT *statement = NULL;
-    enum dl_rc rc = prepare_with(store, query, values, count, &rows, err);
+    enum dl_rc rc = prepare(store, query, &rows, err);
+    dl_sql_bind(rows, values);
     int code = rc == DL_OK ? sqlite3_step(rows) : SQLITE_DONE;
     if (code == SQLITE_DONE) {
         return rc;
@@ -311,9 +276,8 @@ static enum dl_rc drop_files(struct sy_store *store, const char *query, const ch
         note_dropped(store, (const char *)sqlite3_column_text(rows, 0));
         note_dropped(store, (const char *)sqlite3_column_text(rows, 1));
     }
-    rc = code == SQLITE_DONE ? prepare_with(store, change, values, count, &statement, err)
-                             : db_fail(store, "finding old versions", err);
-    return rc == DL_OK ? run(store, statement, "dropping old versions", err) : rc;
+    return code == SQLITE_DONE ? run_each(store, change, values, "dropping old versions", err)
+                               : db_fail(store, "finding old versions", err);
 }
 
 /* A version goes when SY_STORE_KEEP later ones are whole, unless a checkpoint's chain passes through it. */
@@ -327,9 +291,10 @@ enum dl_rc sy_store_db_drop_old(struct sy_store *store, uint32_t fragment, struc
     " AND NOT EXISTS (SELECT 1 FROM checkpoint_fragments pinned"                                                       \
     "  WHERE pinned.fragment = commits.fragment AND pinned.version >= commits.version"                                 \
     "  AND pinned.version < (SELECT min(later.version)" LATER_WHOLE "))"
-    const uint64_t values[] = {fragment == SY_STORE_EVERY_FRAGMENT ? 0 : fragment, fragment, SY_STORE_KEEP};
+    uint32_t first = fragment == SY_STORE_EVERY_FRAGMENT ? 0 : fragment;
     return drop_files(store, "SELECT file, delta FROM commits INDEXED BY commits_kept_versions" WHERE_OLD,
-                      "UPDATE commits INDEXED BY commits_kept_versions SET kept = 0" WHERE_OLD, values, 3, err);
+                      "UPDATE commits INDEXED BY commits_kept_versions SET kept = 0" WHERE_OLD,
+                      SQL_VALUES(SQL_INT(first), SQL_INT(fragment), SQL_INT(SY_STORE_KEEP)), err);
 }
 
 static enum dl_rc snapshot_in_transaction(struct sy_store *store, const struct sy_store_content *content,
@@ -344,9 +309,7 @@ static enum dl_rc snapshot_in_transaction(struct sy_store *store, const struct s
     if (rc != DL_OK) {
         return rc;
     }
-    bind_text(statement, 1, file);
-    bind_u64(statement, 2, content->fragment);
-    bind_u64(statement, 3, content->version);
+    SQL_BIND(statement, SQL_TEXT(file), SQL_INT(content->fragment), SQL_INT(content->version));
     rc = run(store, statement, "writing a snapshot", err);
     if (rc == DL_OK && sqlite3_changes(store->db) == 0) {
         note_dropped(store, file);
@@ -364,9 +327,9 @@ enum dl_rc sy_store_db_snapshot(struct sy_store *store, const struct sy_store_co
 /* When a version is committed again it has a new file, and the first one is removed. */
 static enum dl_rc drop_replaced(struct sy_store *store, const struct sy_store_commit *commit, struct dl_err *err)
 {
-    const uint64_t values[] = {commit->fragment, commit->version};
     return drop_files(store, "SELECT file, delta FROM commits WHERE fragment = ? AND version = ?",
-                      "DELETE FROM commits WHERE fragment = ? AND version = ?", values, 2, err);
+                      "DELETE FROM commits WHERE fragment = ? AND version = ?",
+                      SQL_VALUES(SQL_INT(commit->fragment), SQL_INT(commit->version)), err);
 }
 
 static void forget_written_events(struct sy_store *store)
@@ -381,38 +344,23 @@ static void forget_written_events(struct sy_store *store)
 static enum dl_rc write_commit(struct sy_store *store, const struct sy_store_commit *commit,
                                const struct sy_store_written *written, struct dl_err *err)
 {
-    AUTO_STATEMENT *statement = NULL;
-    enum dl_rc rc =
-        prepare(store, "INSERT OR REPLACE INTO commits VALUES(?, ?, ?, ?, ?, ?, ?, 1, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
-                &statement, err);
-    if (rc == DL_OK) {
-        bind_u64(statement, 1, commit->fragment);
-        bind_u64(statement, 2, commit->version);
-        bind_u64(statement, 3, commit->round);
-        bind_u64(statement, 4, store->epoch);
-        sqlite3_bind_int64(statement, 5, dl_wall_ns());
-        bind_hex(statement, 6, written->hash);
-        bind_text(statement, 7, written->codec == DL_CODEC_NONE ? written->file : "");
-        sqlite3_bind_int(statement, 8, commit->recovered ? 1 : 0);
-        sqlite3_bind_double(statement, 9, commit->momentum.boost);
-        sqlite3_bind_double(statement, 10, commit->momentum.gain);
-        sqlite3_bind_double(statement, 11, commit->momentum.decay);
-        bind_u64(statement, 12, written->codec);
-        bind_text(statement, 13, written->codec == DL_CODEC_NONE ? "" : written->file);
-        bind_u64(statement, 14, commit->momentum.drops_residual);
-        sqlite3_bind_double(statement, 15, commit->momentum.raw);
-        sqlite3_bind_double(statement, 16, commit->momentum.slow_decay);
-        rc = run(store, statement, "writing the commit", err);
-    }
-    return rc;
+    return run_each(store, "INSERT OR REPLACE INTO commits VALUES(?, ?, ?, ?, ?, ?, ?, 1, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
+                    SQL_VALUES(SQL_INT(commit->fragment), SQL_INT(commit->version), SQL_INT(commit->round),
+                               SQL_INT(store->epoch), SQL_INT(dl_wall_ns()), SQL_HEX(written->hash),
+                               SQL_TEXT(written->codec == DL_CODEC_NONE ? written->file : ""),
+                               SQL_INT(commit->recovered), SQL_REAL(commit->momentum.boost),
+                               SQL_REAL(commit->momentum.gain), SQL_REAL(commit->momentum.decay),
+                               SQL_INT(written->codec), SQL_TEXT(written->codec == DL_CODEC_NONE ? "" : written->file),
+                               SQL_INT(commit->momentum.drops_residual), SQL_REAL(commit->momentum.raw),
+                               SQL_REAL(commit->momentum.slow_decay)),
+                    "writing the commit", err);
 }
 
 /* Replaces one row of table `guard`. */
 static enum dl_rc write_guard_part(struct sy_store *store, sqlite3_stmt *statement, int64_t part, const uint8_t *state,
                                    size_t bytes, struct dl_err *err)
 {
-    sqlite3_bind_int64(statement, 1, part);
-    sqlite3_bind_blob64(statement, 2, state, bytes, SQLITE_STATIC);
+    SQL_BIND(statement, SQL_INT(part), SQL_BLOB(state, bytes));
     return run(store, statement, "writing what pushes were like", err);
 }
 
@@ -439,7 +387,7 @@ enum dl_rc sy_store_get_guard(struct sy_store *store, uint32_t fragment, uint8_t
     pthread_mutex_lock(&store->lock);
     enum dl_rc rc = prepare(store, "SELECT state FROM guard WHERE part = ?", &statement, err);
     if (rc == DL_OK) {
-        sqlite3_bind_int64(statement, 1, fragment == UINT32_MAX ? LEARNERS_PART : (int64_t)fragment);
+        SQL_BIND(statement, SQL_INT(fragment == UINT32_MAX ? LEARNERS_PART : (int64_t)fragment));
         int code = sqlite3_step(statement);
         size_t bytes = code == SQLITE_ROW ? (size_t)sqlite3_column_bytes(statement, 0) : 0;
         if (code == SQLITE_ROW && bytes <= *size) {
@@ -564,8 +512,7 @@ enum dl_rc sy_store_db_version(struct sy_store *store, uint32_t fragment, uint32
     if (rc != DL_OK) {
         return rc;
     }
-    bind_u64(statement, 1, fragment);
-    bind_u64(statement, 2, skip);
+    SQL_BIND(statement, SQL_INT(fragment), SQL_INT(skip));
     int code = sqlite3_step(statement);
     if (code == SQLITE_DONE) {
         return dl_err_set(err, DL_ENOTFOUND, "fragment %" PRIu32 " has no committed version", fragment);
@@ -590,6 +537,6 @@ bool sy_store_db_names(struct sy_store *store, const char *file)
                 &statement, &err) != DL_OK) {
         return true; /* When in doubt, keep the file. */
     }
-    bind_text(statement, 1, file);
+    SQL_BIND(statement, SQL_TEXT(file));
     return sqlite3_step(statement) != SQLITE_DONE;
 }

@@ -52,10 +52,8 @@ enum dl_rc sy_store_layout_write(struct sy_store *store, struct dl_err *err)
     enum dl_rc rc = exec(store, retire_table, "keeping the checkpoints' layout", err);
     rc = rc == DL_OK ? prepare(store, "INSERT OR REPLACE INTO layout VALUES(1, ?, ?, ?, ?)", &statement, err) : rc;
     if (rc == DL_OK) {
-        sqlite3_bind_int(statement, 1, (int)store->layout.kind);
-        bind_u64(statement, 2, store->layout.fragments);
-        bind_hex(statement, 3, store->layout.hash);
-        sqlite3_bind_blob64(statement, 4, store->layout.tensors, store->layout.tensors_bytes, SQLITE_STATIC);
+        SQL_BIND(statement, SQL_INT(store->layout.kind), SQL_INT(store->layout.fragments), SQL_HEX(store->layout.hash),
+                 SQL_BLOB(store->layout.tensors, store->layout.tensors_bytes));
         rc = run(store, statement, "writing the layout", err);
     }
     return rc;
@@ -67,7 +65,7 @@ enum dl_rc sy_store_layout_roll_back(struct sy_store *store, uint64_t checkpoint
     enum dl_rc rc = exec(store, retire_table, "keeping the checkpoints' layout", err);
     rc = rc == DL_OK ? prepare(store, "UPDATE layout SET tensors = " DL_TAPE_CHECKPOINT_TENSORS, &statement, err) : rc;
     if (rc == DL_OK) {
-        bind_u64(statement, 1, checkpoint);
+        SQL_BIND(statement, SQL_INT(checkpoint));
         rc = run(store, statement, "restoring the layout", err);
     }
     return rc == DL_OK ? sy_store_layout_read(store, err) : rc;

@@ -132,18 +132,11 @@ bool sy_store_tape(struct sy_store *store, uint32_t incarnation, const struct dl
 static enum dl_rc write_incarnation(struct sy_store *store, sqlite3_stmt *statement, sqlite3_stmt *find,
                                     const struct sy_store_incarnation *who, uint64_t *row, struct dl_err *err)
 {
-    sqlite3_bind_text(statement, 1, who->uid, -1, SQLITE_TRANSIENT);
-    bind_hex(statement, 2, who->nonce);
-    if (who->learner == UINT32_MAX) {
-        sqlite3_bind_null(statement, 3);
-    } else {
-        sqlite3_bind_int64(statement, 3, who->learner);
-    }
-    sqlite3_bind_text(statement, 4, who->trainer, -1, SQLITE_TRANSIENT);
-    sqlite3_bind_int64(statement, 5, (sqlite3_int64)who->committing);
+    SQL_BIND(statement, SQL_TEXT(who->uid), SQL_HEX(who->nonce),
+             who->learner == UINT32_MAX ? SQL_NULL : SQL_INT(who->learner), SQL_TEXT(who->trainer),
+             SQL_INT(who->committing));
     enum dl_rc rc = run(store, statement, "writing an incarnation", err);
-    bind_text(find, 1, who->uid);
-    bind_hex(find, 2, who->nonce);
+    SQL_BIND(find, SQL_TEXT(who->uid), SQL_HEX(who->nonce));
     if (rc == DL_OK && sqlite3_step(find) != SQLITE_ROW) {
         rc = db_fail(store, "finding an incarnation", err);
     }
@@ -201,19 +194,9 @@ static enum dl_rc write_block(struct sy_store *store, sqlite3_stmt *statement, c
     enum dl_rc rc = DL_OK;
     for (uint32_t i = 0; rc == DL_OK && i < block->count; i++) {
         const struct dl_tape_entry *entry = &block->entries[i];
-        sqlite3_bind_int64(statement, 1, (sqlite3_int64)row);
-        sqlite3_bind_int64(statement, 2, (sqlite3_int64)entry->seq);
-        sqlite3_bind_int64(statement, 3, (sqlite3_int64)entry->step);
-        sqlite3_bind_text(statement, 4, entry->kind, -1, SQLITE_STATIC);
-        if (entry->fragment == DL_TAPE_NO_FRAGMENT) {
-            sqlite3_bind_null(statement, 5);
-        } else {
-            sqlite3_bind_int64(statement, 5, entry->fragment);
-        }
-        sqlite3_bind_int64(statement, 6, (sqlite3_int64)entry->a);
-        sqlite3_bind_int64(statement, 7, (sqlite3_int64)entry->b);
-        sqlite3_bind_int64(statement, 8, (sqlite3_int64)entry->c);
-        sqlite3_bind_text(statement, 9, entry->text, -1, SQLITE_STATIC);
+        SQL_BIND(statement, SQL_INT(row), SQL_INT(entry->seq), SQL_INT(entry->step), SQL_TEXT(entry->kind),
+                 entry->fragment == DL_TAPE_NO_FRAGMENT ? SQL_NULL : SQL_INT(entry->fragment), SQL_INT(entry->a),
+                 SQL_INT(entry->b), SQL_INT(entry->c), SQL_TEXT(entry->text));
         if (sqlite3_step(statement) != SQLITE_DONE) {
             rc = db_fail(store, "writing the tape", err);
         }
@@ -315,8 +298,7 @@ enum dl_rc sy_store_tape_spec(struct sy_store *store, struct dl_err *err)
                             " (SELECT spec FROM specs ORDER BY epoch DESC LIMIT 1)",
                             &statement, err);
     if (rc == DL_OK) {
-        sqlite3_bind_int64(statement, 1, (sqlite3_int64)store->epoch);
-        sqlite3_bind_text(statement, 2, store->spec, -1, SQLITE_STATIC);
+        SQL_BIND(statement, SQL_INT(store->epoch), SQL_TEXT(store->spec));
         rc = sqlite3_step(statement) == SQLITE_DONE ? DL_OK : db_fail(store, "keeping the job", err);
     }
     return rc;
@@ -332,7 +314,7 @@ enum dl_rc sy_store_tape_open(struct sy_store *store, struct dl_err *err)
     if (rc != DL_OK) {
         return rc;
     }
-    sqlite3_bind_int(statement, 1, OPEN_ROWS_MAX);
+    SQL_BIND(statement, SQL_INT(OPEN_ROWS_MAX));
     int code = sqlite3_step(statement);
     for (; code == SQLITE_ROW; code = sqlite3_step(statement)) {
         uint64_t nonce = strtoull((const char *)sqlite3_column_text(statement, 2), NULL, 16);

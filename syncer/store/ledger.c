@@ -11,15 +11,10 @@
 static enum dl_rc count_up_to(struct sy_store *store, sqlite3_stmt *before, sqlite3_stmt *at,
                               const struct sy_store_participant *who, struct dl_err *err)
 {
-    bind_text(before, 1, who->uid);
-    bind_hex(before, 2, who->nonce);
-    bind_u64(before, 3, who->facts.lease);
+    SQL_BIND(before, SQL_TEXT(who->uid), SQL_HEX(who->nonce), SQL_INT(who->facts.lease));
     enum dl_rc rc = run(store, before, "counting data", err);
     if (rc == DL_OK) {
-        bind_u64(at, 1, who->facts.lease);
-        bind_u64(at, 2, who->facts.cursor);
-        bind_text(at, 3, who->uid);
-        bind_hex(at, 4, who->nonce);
+        SQL_BIND(at, SQL_INT(who->facts.lease), SQL_INT(who->facts.cursor), SQL_TEXT(who->uid), SQL_HEX(who->nonce));
         rc = run(store, at, "counting data", err);
     }
     return rc;
@@ -66,15 +61,9 @@ static enum dl_rc write_leases(struct sy_store *store, const struct sy_ledger_ch
                             &statement, err);
     for (uint32_t i = 0; rc == DL_OK && i < changes->lease_count; i++) {
         const struct sy_lease *lease = &changes->leases[i];
-        bind_u64(statement, 1, lease->lease);
-        bind_u64(statement, 2, lease->first);
-        bind_u64(statement, 3, lease->count);
-        bind_u64(statement, 4, lease->counted);
-        bind_text(statement, 5, sy_lease_state_name(lease->state));
-        bind_u64(statement, 6, lease->learner);
-        bind_u64(statement, 7, lease->admission);
-        bind_text(statement, 8, lease->uid);
-        bind_hex(statement, 9, lease->nonce);
+        SQL_BIND(statement, SQL_INT(lease->lease), SQL_INT(lease->first), SQL_INT(lease->count),
+                 SQL_INT(lease->counted), SQL_TEXT(sy_lease_state_name(lease->state)), SQL_INT(lease->learner),
+                 SQL_INT(lease->admission), SQL_TEXT(lease->uid), SQL_HEX(lease->nonce));
         rc = run(store, statement, "writing leases", err);
     }
     return rc;
@@ -88,8 +77,7 @@ static enum dl_rc write_ranges(struct sy_store *store, const struct sy_ledger_ch
         rc = prepare(store, "INSERT INTO returned VALUES(?, ?)", &statement, err);
     }
     for (uint32_t i = 0; rc == DL_OK && i < changes->range_count; i++) {
-        bind_u64(statement, 1, changes->ranges[i].first);
-        bind_u64(statement, 2, changes->ranges[i].count);
+        SQL_BIND(statement, SQL_INT(changes->ranges[i].first), SQL_INT(changes->ranges[i].count));
         rc = run(store, statement, "writing the queue of data", err);
     }
     return rc;
@@ -152,7 +140,7 @@ static enum dl_rc read_leases(struct sy_store *store, uint32_t holders, struct s
     if (state->leases == NULL) {
         return dl_err_set(err, DL_ENOMEM, "reading the ledger: no memory");
     }
-    bind_u64(statement, 1, holders);
+    SQL_BIND(statement, SQL_INT(holders));
     int code = sqlite3_step(statement);
     for (; code == SQLITE_ROW && state->lease_count < held + holders; code = sqlite3_step(statement)) {
         read_lease(statement, &state->leases[state->lease_count++]);

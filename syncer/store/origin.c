@@ -19,21 +19,21 @@ static const char export_sql[] =
 #define ITEM(index) "json_extract(value, '$[" #index "]')"
 static const char import_sql[] =
     "DELETE FROM epochs;"
-    "DELETE FROM meta WHERE key = 'allows_different_data' AND :origin IS NOT NULL;"
+    "DELETE FROM meta WHERE key = 'allows_different_data' AND ?1 IS NOT NULL;"
     "INSERT INTO epochs SELECT " ITEM(0) ", " ITEM(
-        1) ", 0 FROM json_each(:origin, '$.epochs');"
+        1) ", 0 FROM json_each(?1, '$.epochs');"
            "INSERT INTO data SELECT " ITEM(0) ", " ITEM(1) ", " ITEM(2) ", " ITEM(
-               3) " FROM json_each(:origin, '$.data');"
-                  "UPDATE data SET identity = :data WHERE revision = (SELECT max(revision) FROM data);"
+               3) " FROM json_each(?1, '$.data');"
+                  "UPDATE data SET identity = ?2 WHERE revision = (SELECT max(revision) FROM data);"
                   "INSERT INTO dropped SELECT " ITEM(0) ", " ITEM(
-                      1) " FROM json_each(:origin, '$.dropped');"
-                         "INSERT INTO meta SELECT key, value FROM json_each(:origin, '$.meta');"
-                         "INSERT INTO meta SELECT 'run', :run WHERE :run > 0;"
+                      1) " FROM json_each(?1, '$.dropped');"
+                         "INSERT INTO meta SELECT key, value FROM json_each(?1, '$.meta');"
+                         "INSERT INTO meta SELECT 'run', ?3 WHERE ?3 > 0;"
                          "INSERT INTO meta SELECT 'merged_before', value FROM counters WHERE name = "
                          "'tokens_merged_sum';"
-                         "UPDATE meta SET value = :epoch WHERE key = 'epoch';"
-                         "INSERT INTO leases SELECT :next_lease, :positions, 0, 0, 'counted', 0, 0, '', '0' WHERE "
-                         ":positions > 0;"
+                         "UPDATE meta SET value = ?4 WHERE key = 'epoch';"
+                         "INSERT INTO leases SELECT ?5, ?6, 0, 0, 'counted', 0, 0, '', '0' WHERE "
+                         "?6 > 0;"
                          "INSERT INTO leases SELECT NULL, first, count, count, 'counted', 0, 0, '', '0' FROM "
                          "coverage_faults"
                          " WHERE fault = 'lost';";
@@ -56,22 +56,10 @@ enum dl_rc sy_store_export_origin(struct sy_store *store, char **out, struct dl_
 
 static enum dl_rc import(struct sy_store *store, const struct sy_store_origin *origin, struct dl_err *err)
 {
-    enum dl_rc rc = DL_OK;
-    for (const char *sql = import_sql; rc == DL_OK && *sql != 0;) {
-        AUTO_STATEMENT *statement = NULL;
-        if (sqlite3_prepare_v2(store->db, sql, -1, &statement, &sql) != SQLITE_OK) {
-            return db_fail(store, "preparing a query", err);
-        }
-        /* Binding a name that the statement lacks does nothing. */
-        bind_text(statement, sqlite3_bind_parameter_index(statement, ":origin"), origin->json);
-        bind_text(statement, sqlite3_bind_parameter_index(statement, ":data"), origin->data);
-        bind_u64(statement, sqlite3_bind_parameter_index(statement, ":run"), origin->run);
-        bind_u64(statement, sqlite3_bind_parameter_index(statement, ":epoch"), origin->epoch);
-        bind_u64(statement, sqlite3_bind_parameter_index(statement, ":next_lease"), origin->next_lease);
-        bind_u64(statement, sqlite3_bind_parameter_index(statement, ":positions"), origin->positions);
-        rc = run(store, statement, "importing the job's origin", err);
-    }
-    return rc;
+    return run_each(store, import_sql,
+                    SQL_VALUES(SQL_TEXT(origin->json), SQL_TEXT(origin->data), SQL_INT(origin->run),
+                               SQL_INT(origin->epoch), SQL_INT(origin->next_lease), SQL_INT(origin->positions)),
+                    "importing the job's origin", err);
 }
 
 enum dl_rc sy_store_import_origin(struct sy_store *store, const struct sy_store_origin *origin, struct dl_err *err)

@@ -82,7 +82,7 @@ static enum dl_rc prune(struct sy_store *store, struct dl_err *err)
     for (size_t i = 0; rc == DL_OK && cuts > 0 && i < DL_COUNT_OF(steps); i++) {
         rc = exec(store, steps[i], "pruning", err);
     }
-    rc = rc == DL_OK ? run_each(store, delete_events, store->window_bytes, "pruning", err) : rc;
+    rc = rc == DL_OK ? run_each(store, delete_events, SQL_VALUES(SQL_INT(store->window_bytes)), "pruning", err) : rc;
     rc = rc == DL_OK && cuts > 0 && store->shard == 0 ? sy_store_retire_leases(store, err) : rc;
     return rc == DL_OK ? exec(store, "DROP TABLE cuts", "pruning", err) : rc;
 }

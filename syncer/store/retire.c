@@ -71,7 +71,7 @@ enum dl_rc sy_store_retire_leases(struct sy_store *store, struct dl_err *err)
     while (rc == DL_OK && id != 0) {
         rc = sy_store_note_ancestors(store, id, err);
         rc = rc == DL_OK ? exec(store, SY_NOTE_SEEN("earliest"), WHAT, err) : rc;
-        rc = rc == DL_OK ? run_each(store, note_unseen, id, WHAT, err) : rc;
+        rc = rc == DL_OK ? run_each(store, note_unseen, SQL_VALUES(SQL_INT(id)), WHAT, err) : rc;
         rc = rc == DL_OK ? next_checkpoint(store, &id, err) : rc;
     }
     return rc == DL_OK ? exec(store, replace_leases, WHAT, err) : rc;
@@ -80,5 +80,5 @@ enum dl_rc sy_store_retire_leases(struct sy_store *store, struct dl_err *err)
 enum dl_rc sy_store_return_retired(struct sy_store *store, uint64_t checkpoint, struct dl_err *err)
 {
     enum dl_rc rc = exec(store, begin_edges, "taking data back", err);
-    return rc == DL_OK ? run_each(store, return_unseen, checkpoint, "taking data back", err) : rc;
+    return rc == DL_OK ? run_each(store, return_unseen, SQL_VALUES(SQL_INT(checkpoint)), "taking data back", err) : rc;
 }

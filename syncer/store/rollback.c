@@ -37,8 +37,7 @@ static enum dl_rc look_up(struct sy_store *store, uint64_t id, uint32_t fragment
     if (rc != DL_OK) {
         return rc;
     }
-    bind_u64(statement, 1, id);
-    bind_u64(statement, 2, fragment);
+    SQL_BIND(statement, SQL_INT(id), SQL_INT(fragment));
     if (sqlite3_step(statement) != SQLITE_ROW) {
         return dl_err_set(err, DL_ENOTFOUND, "%s: the checkpoint has no version of fragment %" PRIu32, store->dir,
                           fragment);
@@ -153,7 +152,7 @@ static enum dl_rc read_stage(struct sy_store *store, uint64_t id, struct sy_stor
     if (rc != DL_OK) {
         return rc;
     }
-    bind_u64(statement, 1, id);
+    SQL_BIND(statement, SQL_INT(id));
     int code = sqlite3_step(statement);
     totals->stage = code == SQLITE_ROW ? column_u64(statement, 0) : totals->stage;
     totals->job_steps = code == SQLITE_ROW ? sqlite3_column_double(statement, 1) : 0;
@@ -163,12 +162,8 @@ static enum dl_rc read_stage(struct sy_store *store, uint64_t id, struct sy_stor
 /* Forgets later evaluations and all learner processes, and notes the roll-back as an event. */
 static enum dl_rc write_rest(struct sy_store *store, const struct sy_store_checkpoint *to, struct dl_err *err)
 {
-    AUTO_STATEMENT *statement = NULL;
-    enum dl_rc rc = prepare(store, "DELETE FROM evaluations WHERE tokens > ?", &statement, err);
-    if (rc == DL_OK) {
-        bind_u64(statement, 1, to->tokens);
-        rc = run(store, statement, "forgetting evaluations", err);
-    }
+    enum dl_rc rc = run_each(store, "DELETE FROM evaluations WHERE tokens > ?", SQL_VALUES(SQL_INT(to->tokens)),
+                             "forgetting evaluations", err);
     if (rc == DL_OK) {
         rc = exec(store,
                   "INSERT OR IGNORE INTO evaluations SELECT 'last', loss, tokens, round, hash FROM evaluations"
@@ -187,9 +182,7 @@ static enum dl_rc write_rest(struct sy_store *store, const struct sy_store_check
         snprintf(text, sizeof text, "to checkpoint %" PRIu64 ".%" PRIu64 " of %" PRIu64 " rounds, name %s",
                  to->id >> SY_CHECKPOINT_COUNTER_BITS, to->id & ((UINT64_C(1) << SY_CHECKPOINT_COUNTER_BITS) - 1),
                  to->rounds_merged, to->name[0] == 0 ? "-" : to->name);
-        bind_u64(event, 1, store->epoch);
-        sqlite3_bind_int64(event, 2, dl_wall_ns());
-        bind_text(event, 3, text);
+        SQL_BIND(event, SQL_INT(store->epoch), SQL_INT(dl_wall_ns()), SQL_TEXT(text));
         rc = run(store, event, "noting the roll-back", err);
     }
     return rc;
@@ -221,7 +214,7 @@ static enum dl_rc settle(struct sy_store *store, const struct sy_store_checkpoin
         rc = exec(store, ledger_sql, "taking data back", err);
         rc = rc == DL_OK ? sy_store_return_retired(store, to->id, err) : rc;
     }
-    rc = rc == DL_OK ? run_each(store, retention_sql, to->id, "noting the roll-back", err) : rc;
+    rc = rc == DL_OK ? run_each(store, retention_sql, SQL_VALUES(SQL_INT(to->id)), "noting the roll-back", err) : rc;
     rc = rc == DL_OK ? sy_store_layout_roll_back(store, to->id, err) : rc;
     rc = rc == DL_OK ? write_rest(store, to, err) : rc;
     if (rc == DL_OK) {

@@ -9,9 +9,8 @@
 #include <string.h>
 
 #include "common/os/disk.h"
+#include "common/sql.h"
 #include "syncer/store/internal.h"
-
-#define HEX_MAX 17 /* A 64-bit hash in hex, with the terminating zero. */
 
 /* Turns the database's last error into ours. `what` says what was attempted. DL_EFULL alone promises that nothing was
  * written: a sync may fail for lack of room, too, and what it was for may turn up after a crash. Of a transaction that
@@ -49,24 +48,6 @@ static inline void finalize(sqlite3_stmt **statement)
 /* A statement that finalizes itself at the end of its scope. */
 #define AUTO_STATEMENT __attribute__((cleanup(finalize))) sqlite3_stmt
 
-static inline void bind_u64(sqlite3_stmt *statement, int index, uint64_t value)
-{
-    /* Counters stay far below 2^63. Hashes do not, and are stored as text. */
-    sqlite3_bind_int64(statement, index, (sqlite3_int64)value);
-}
-
-static inline void bind_hex(sqlite3_stmt *statement, int index, uint64_t value)
-{
-    char text[HEX_MAX];
-    snprintf(text, sizeof text, "%016" PRIx64, value);
-    sqlite3_bind_text(statement, index, text, -1, SQLITE_TRANSIENT);
-}
-
-static inline void bind_text(sqlite3_stmt *statement, int index, const char *text)
-{
-    sqlite3_bind_text(statement, index, text, -1, SQLITE_TRANSIENT);
-}
-
 static inline uint64_t column_hex(sqlite3_stmt *statement, int column)
 {
     const char *text = (const char *)sqlite3_column_text(statement, column);
@@ -94,9 +75,9 @@ static inline enum dl_rc run(struct sy_store *store, sqlite3_stmt *statement, co
     return rc;
 }
 
-/* Runs statements that are separated by semicolons, each with `value` as ?1. */
-static inline enum dl_rc run_each(struct sy_store *store, const char *sql, uint64_t value, const char *what,
-                                  struct dl_err *err)
+/* Runs statements that are separated by semicolons, each with these values. */
+static inline enum dl_rc run_each(struct sy_store *store, const char *sql, const struct dl_sql_value *values,
+                                  const char *what, struct dl_err *err)
 {
     enum dl_rc rc = DL_OK;
     while (rc == DL_OK && *sql != 0) {
@@ -104,7 +85,7 @@ static inline enum dl_rc run_each(struct sy_store *store, const char *sql, uint6
         if (sqlite3_prepare_v2(store->db, sql, -1, &statement, &sql) != SQLITE_OK) {
             return db_fail(store, "preparing a query", err);
         }
-        bind_u64(statement, 1, value);
+        dl_sql_bind(statement, values);
         rc = run(store, statement, what, err);
     }
     return rc;

@@ -78,8 +78,7 @@ static enum dl_rc write_counters(struct sy_store *store, const struct sy_store_t
         uint64_t value;
         memcpy(&value, to[i].value, sizeof value);
         if (memcmp(&value, from[i].value, sizeof value) != 0) {
-            bind_text(statement, 1, to[i].name);
-            bind_u64(statement, 2, value);
+            SQL_BIND(statement, SQL_TEXT(to[i].name), SQL_INT(value));
             rc = run(store, statement, "writing counters", err);
         }
     }
@@ -123,17 +122,10 @@ static enum dl_rc write_evaluation(struct sy_store *store, const char *which, co
     if (!now->known || (before->known && before->tokens == now->tokens && before->hash == now->hash)) {
         return DL_OK;
     }
-    AUTO_STATEMENT *statement = NULL;
-    enum dl_rc rc = prepare(store, "INSERT OR REPLACE INTO evaluations VALUES(?, ?, ?, ?, ?)", &statement, err);
-    if (rc == DL_OK) {
-        bind_text(statement, 1, which);
-        sqlite3_bind_double(statement, 2, now->loss);
-        bind_u64(statement, 3, now->tokens);
-        bind_u64(statement, 4, now->round);
-        bind_hex(statement, 5, now->hash);
-        rc = run(store, statement, "writing an evaluation", err);
-    }
-    return rc;
+    return run_each(
+        store, "INSERT OR REPLACE INTO evaluations VALUES(?, ?, ?, ?, ?)",
+        SQL_VALUES(SQL_TEXT(which), SQL_REAL(now->loss), SQL_INT(now->tokens), SQL_INT(now->round), SQL_HEX(now->hash)),
+        "writing an evaluation", err);
 }
 
 static enum dl_rc read_evaluations(struct sy_store *store, struct dl_err *err)
@@ -158,16 +150,11 @@ static enum dl_rc read_evaluations(struct sy_store *store, struct dl_err *err)
 
 enum dl_rc sy_store_totals_write(struct sy_store *store, const struct sy_store_totals *totals, struct dl_err *err)
 {
-    AUTO_STATEMENT *statement = NULL;
-    enum dl_rc rc = prepare(store, "INSERT OR REPLACE INTO totals VALUES(1, ?, ?, ?, ?, ?)", &statement, err);
-    if (rc == DL_OK) {
-        bind_u64(statement, 1, totals->next_round);
-        bind_u64(statement, 2, totals->rounds_merged);
-        bind_u64(statement, 3, totals->tokens);
-        bind_u64(statement, 4, totals->tokens_merged);
-        bind_u64(statement, 5, totals->next_admission);
-        rc = run(store, statement, "writing totals", err);
-    }
+    enum dl_rc rc =
+        run_each(store, "INSERT OR REPLACE INTO totals VALUES(1, ?, ?, ?, ?, ?)",
+                 SQL_VALUES(SQL_INT(totals->next_round), SQL_INT(totals->rounds_merged), SQL_INT(totals->tokens),
+                            SQL_INT(totals->tokens_merged), SQL_INT(totals->next_admission)),
+                 "writing totals", err);
     if (rc == DL_OK) {
         rc = write_counters(store, totals, err);
     }
@@ -211,16 +198,10 @@ enum dl_rc sy_store_totals_read(struct sy_store *store, struct dl_err *err)
  * `participants` and `events`. */
 static enum dl_rc prune(struct sy_store *store, struct dl_err *err)
 {
-    AUTO_STATEMENT *statement = NULL;
-    enum dl_rc rc = prepare(store,
-                            "DELETE FROM members WHERE born <="
-                            " (SELECT born FROM members ORDER BY born DESC LIMIT 1 OFFSET ?)",
-                            &statement, err);
-    if (rc == DL_OK) {
-        bind_u64(statement, 1, SY_STORE_MEMBERS_MAX);
-        rc = run(store, statement, "forgetting old members", err);
-    }
-    return rc;
+    return run_each(store,
+                    "DELETE FROM members WHERE born <="
+                    " (SELECT born FROM members ORDER BY born DESC LIMIT 1 OFFSET ?)",
+                    SQL_VALUES(SQL_INT(SY_STORE_MEMBERS_MAX)), "forgetting old members", err);
 }
 
 enum dl_rc sy_store_members_write(struct sy_store *store, const struct sy_store_member *members, uint32_t count,
@@ -233,15 +214,9 @@ enum dl_rc sy_store_members_write(struct sy_store *store, const struct sy_store_
     enum dl_rc rc = prepare(store, "INSERT OR REPLACE INTO members VALUES(?, ?, ?, ?, ?, ?, ?, ?, ?)", &statement, err);
     for (uint32_t i = 0; rc == DL_OK && i < count; i++) {
         const struct sy_store_member *member = &members[i];
-        bind_text(statement, 1, member->uid);
-        bind_hex(statement, 2, member->nonce);
-        bind_u64(statement, 3, member->learner);
-        bind_u64(statement, 4, member->born);
-        bind_u64(statement, 5, member->admission);
-        bind_u64(statement, 6, member->step);
-        bind_u64(statement, 7, member->tokens);
-        bind_u64(statement, 8, member->pushes_merged);
-        sqlite3_bind_int(statement, 9, member->has_left ? 1 : 0);
+        SQL_BIND(statement, SQL_TEXT(member->uid), SQL_HEX(member->nonce), SQL_INT(member->learner),
+                 SQL_INT(member->born), SQL_INT(member->admission), SQL_INT(member->step), SQL_INT(member->tokens),
+                 SQL_INT(member->pushes_merged), SQL_INT(member->has_left));
         rc = run(store, statement, "writing members", err);
     }
     return rc == DL_OK ? prune(store, err) : rc;
@@ -258,7 +233,7 @@ static enum dl_rc read_members(struct sy_store *store, struct sy_store_member *m
     if (rc != DL_OK) {
         return rc;
     }
-    bind_u64(statement, 1, most);
+    SQL_BIND(statement, SQL_INT(most));
     int code = sqlite3_step(statement);
     for (; code == SQLITE_ROW && *count < most; code = sqlite3_step(statement)) {
         struct sy_store_member *member = &members[(*count)++];
