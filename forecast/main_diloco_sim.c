@@ -2,13 +2,13 @@
  * parallelism, and how many learners to make. A finished run can tell what the machines are like; alone, it is held
  * against what the simulation predicts of it. This reads the arguments; question.h, answer.h and compare.h do the
  * rest. */
-#include <getopt.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "common/exit_codes.h"
 #include "common/mem.h"
+#include "common/text/options.h"
 #include "common/version.h"
 #include "forecast/answer.h"
 #include "forecast/compare.h"
@@ -20,52 +20,28 @@ static const char help_head[] =
     "\n"
     "diloco sim --chips 4096 --mtbi 2y [PLAN.yaml] [JOB.yaml]   simulate a cluster\n"
     "diloco sim RUN --learners 64 --mtbi 8h                     scale up the measurements of a finished run\n"
-    "diloco sim RUN                                             compare the simulation with that run\n"
-    "\n";
+    "diloco sim RUN                                             compare the simulation with that run";
 static const char help_tail[] =
-    "  --elastic              a learner that loses a machine continues on the rest, as in an elastic pool\n"
-    "  --speeds 1x:N,0.5x:N   pools of different speeds, instead of --chips\n"
-    "  --capacity FILE        accelerators over time, in lines such as \"2h 512\", instead of --chips\n"
-    "  --learners N,N,..      numbers of learners to compare, each at most 64 [2,4,8,16 and the most]\n"
-    "  --share                print only the merged share of JOB.yaml, and with --mtbi a shape; needs --step\n"
-    "  --explain              show how goodput depends on each assumption\n"
-    "  --html FILE            also write a report with charts\n"
-    "  --json                 print JSON\n"
-    "\n"
     "Defaults are in brackets. Numbers take the suffixes k, M, B or G, and T; times take ms, s, min, h, d, w, y.\n"
     "PLAN.yaml holds options as fields, and can define pools:\n"
     "    pools: [{name: own, chips: 4096}, {name: spot, chips: 2048, speed: 0.5, mtbi: 20d, link: 5G}]\n"
     "JOB.yaml supplies the sync interval, the quantization, the model size and the limits of an elastic pool.\n"
-    "Goodput is the share of accelerator time that is spent on training steps.\n";
+    "Goodput is the share of accelerator time that is spent on training steps.";
 
-enum argument { SPEEDS = 512, CAPACITY, LEARNERS, ELASTIC, SHARE, EXPLAIN, HTML, JSON, HELP, VERSION };
+enum argument { SPEEDS = 512, CAPACITY, LEARNERS, ELASTIC, SHARE, EXPLAIN, HTML, JSON };
 
 struct arguments {
     struct sim_question question;
     const char *capacity, *html;
-    bool share, explain, json;
+    struct dl_operands files;
+    bool share, explain, json, version;
     bool is_plan; /* An option was given that only a plan takes. */
 };
 
-static void print_help(void)
+static bool take(const struct dl_option *option, const char *text)
 {
-    fputs(help_head, stdout);
-    for (int i = 0; i < SIM_FIELDS; i++) {
-        const struct sim_field_info *field = &sim_fields[i];
-        char option[40], otherwise[DL_QUANTITY_MAX] = "";
-        snprintf(option, sizeof option, "--%s %s", field->name, field->value == NULL ? "" : field->value);
-        if (field->otherwise > 0 && field->unit != SIM_UNIT_FLAG) {
-            (void)(field->unit == SIM_UNIT_SECONDS ? dl_seconds_text(field->otherwise, otherwise)
-                                                   : dl_count_text(field->otherwise, otherwise));
-        }
-        printf("  %-22s %s%s%s%s\n", option, field->text, otherwise[0] != 0 ? " [" : "", otherwise,
-               otherwise[0] != 0 ? "]" : "");
-    }
-    fputs(help_tail, stdout);
-}
-
-static bool take(int argument, const char *text, struct arguments *out)
-{
+    struct arguments *out = option->context;
+    uint32_t argument = option->id;
     out->is_plan = out->is_plan || (argument != SIM_SEED && argument != JSON);
     if (argument < SIM_FIELDS) {
         return sim_question_say(&out->question, (enum sim_field)argument, text);
@@ -79,8 +55,6 @@ static bool take(int argument, const char *text, struct arguments *out)
     case SHARE: out->share = true; return true;
     case EXPLAIN: out->explain = true; return true;
     case JSON: out->json = true; return true;
-    case HELP:
-    case VERSION: return true;
     }
     return false;
 }
@@ -88,42 +62,43 @@ static bool take(int argument, const char *text, struct arguments *out)
 /* Returns an exit code, or -1 to go on. */
 static int parse(int argc, char **argv, struct arguments *out)
 {
-    static const struct option others[] = {{"speeds", required_argument, NULL, SPEEDS},
-                                           {"capacity", required_argument, NULL, CAPACITY},
-                                           {"learners", required_argument, NULL, LEARNERS},
-                                           {"elastic", no_argument, NULL, ELASTIC},
-                                           {"share", no_argument, NULL, SHARE},
-                                           {"explain", no_argument, NULL, EXPLAIN},
-                                           {"html", required_argument, NULL, HTML},
-                                           {"json", no_argument, NULL, JSON},
-                                           {"help", no_argument, NULL, HELP},
-                                           {"version", no_argument, NULL, VERSION},
-                                           {NULL, 0, NULL, 0}};
-    struct option options[SIM_FIELDS + DL_COUNT_OF(others)];
-    for (int i = 0; i < SIM_FIELDS; i++) {
-        int takes = sim_fields[i].value == NULL ? no_argument : required_argument;
-        options[i] = (struct option){sim_fields[i].name, takes, NULL, i};
+    struct dl_option options[] = {
+        [SIM_FIELDS] = {"elastic", NULL, "a learner that loses a machine continues on the rest, as in an elastic pool",
+                        .id = ELASTIC},
+        {"speeds", "1x:N,0.5x:N", "pools of different speeds, instead of --chips", .id = SPEEDS},
+        {"capacity", "FILE", "accelerators over time, in lines such as \"2h 512\", instead of --chips", .id = CAPACITY},
+        {"learners", "N,N,..", "numbers of learners to compare, each at most 64 [2,4,8,16 and the most]",
+         .id = LEARNERS},
+        {"share", NULL, "print only the merged share of JOB.yaml, and with --mtbi a shape; needs --step", .id = SHARE},
+        {"explain", NULL, "show how goodput depends on each assumption", .id = EXPLAIN},
+        {"html", "FILE", "also write a report with charts", .id = HTML},
+        {"json", NULL, "print JSON", .id = JSON},
+        {"version", .flag = &out->version},
+        {.before = help_tail},
+    };
+    char texts[SIM_FIELDS][256];
+    for (uint32_t i = 0; i < SIM_FIELDS; i++) {
+        const struct sim_field_info *field = &sim_fields[i];
+        char otherwise[DL_QUANTITY_MAX];
+        options[i] = (struct dl_option){field->name, field->value, field->text, .id = i};
+        if (field->otherwise > 0 && field->unit != SIM_UNIT_FLAG) {
+            (void)(field->unit == SIM_UNIT_SECONDS ? dl_seconds_text : dl_count_text)(field->otherwise, otherwise);
+            snprintf(texts[i], sizeof texts[i], "%s [%s]", field->text, otherwise);
+            options[i].help = texts[i];
+        }
     }
-    memcpy(options + SIM_FIELDS, others, sizeof others);
-    int index = 0;
-    for (int c = getopt_long(argc, argv, "h", options, &index); c != -1;
-         c = getopt_long(argc, argv, "h", options, &index)) {
-        if (c == 'h' || c == HELP) {
-            print_help();
-            return DL_EXIT_OK;
-        }
-        if (c == VERSION) {
-            printf("diloco-sim " DL_VERSION "\n");
-            return DL_EXIT_OK;
-        }
-        if (c == '?') {
-            return DL_EXIT_USAGE;
-        }
-        if (!take(c, optarg, out)) {
-            fprintf(stderr, "diloco sim: --%s does not take '%s'; see diloco sim --help\n", options[index].name,
-                    optarg);
-            return DL_EXIT_USAGE;
-        }
+    for (struct dl_option *option = options; option->help != NULL; option++) {
+        option->take = take;
+        option->context = out;
+    }
+    struct dl_err err;
+    if (dl_options_parse(options, argc, argv, &out->files, &err) != DL_OK) {
+        fprintf(stderr, "diloco sim: %s; see diloco sim --help\n", err.text);
+        return DL_EXIT_USAGE;
+    }
+    if (out->files.wants_help || out->version) {
+        out->version ? (void)puts("diloco-sim " DL_VERSION) : dl_options_help(help_head, options);
+        return DL_EXIT_OK;
     }
     return -1;
 }
@@ -176,11 +151,11 @@ int main(int argc, char **argv)
     }
     struct dl_err err;
     enum dl_rc rc = DL_OK;
-    if (optind + 1 == argc && !arguments.is_plan && sim_past_run_is_there(argv[optind])) {
+    if (arguments.files.count == 1 && !arguments.is_plan && sim_past_run_is_there(arguments.files.items[0])) {
         uint64_t seed = (uint64_t)sim_question_value(&arguments.question, 0, SIM_SEED);
-        rc = sim_compare_run(argv[optind], seed, arguments.json, &err);
+        rc = sim_compare_run(arguments.files.items[0], seed, arguments.json, &err);
     } else {
-        rc = answer(&arguments, argv + optind, &err);
+        rc = answer(&arguments, arguments.files.items, &err);
     }
     if (rc != DL_OK) {
         fprintf(stderr, "diloco sim: %s\n", err.text);

@@ -33,32 +33,7 @@
 static const char help[] =
     "usage: diloco-operator [options]\n"
     "\n"
-    "Reconciles a cluster's DecoupledDiLoCoJobs: in a pod with its service account, elsewhere with a kubeconfig.\n"
-    "\n"
-    "  --namespaces A,B         serve jobs in these namespaces only (default: all)\n"
-    "  --syncer-image IMAGE     image of syncers (default diloco-syncer:" DL_VERSION ")\n"
-    "  --worker-image IMAGE     image of learners and evaluators (default diloco-worker:" DL_VERSION ")\n"
-    "  --image-pull-policy P    Always, IfNotPresent or Never (default: the cluster's)\n"
-    "  --image-pull-secrets A,B  Secrets that all job pods name, each in its own namespace\n"
-    "  --syncer-memory-max N    most memory that sizing gives a syncer (default 32Gi; 0 turns sizing off)\n"
-    "  --syncer-cpu-max N       most CPU (default 2)\n"
-    "  --syncer-storage-max N   largest volume (default 500Gi)\n"
-    "  --scavenge-priority-class NAME  PriorityClass of pools that scavenge and name none\n"
-    "  --platform NAME          kubernetes (default), openshift, autopilot or eks-auto: adapts pods to its rules\n"
-    "  --leader-elect           enable leader election (default)\n"
-    "  --no-leader-elect        disable it, for a single replica\n"
-    "  --lease-namespace NS     namespace of the lease and the signing key (default: the operator's own)\n"
-    "  --lease-name NAME        default diloco-operator\n"
-    "  --metrics-listen ADDR    HOST:PORT or :PORT of /metrics (default :8080; empty: none)\n"
-    "  --health-listen ADDR     address of /healthz and /readyz (default :8081; empty: none)\n"
-    "  --status-via HOW         direct: ask syncers at their addresses (default); proxy: through the API server\n"
-    "  --kubeconfig FILE        default: $KUBECONFIG, the pod's service account, ~/.kube/config\n"
-    "  --context NAME           kubeconfig context (default: its current one)\n"
-    "  --qps N  --burst N       rate limit for the API server (default 50, 100)\n"
-    "  --log-level LEVEL        debug, info (default), warn or error\n"
-    "  --version  --help\n"
-    "\n"
-    "Exit status: 0 asked to stop, 1 failed, 2 wrong arguments or configuration.\n";
+    "Reconciles a cluster's DecoupledDiLoCoJobs: in a pod with its service account, elsewhere with a kubeconfig.";
 
 struct arguments {
     const char *spaces, *syncer_image, *worker_image, *pull_policy, *priority_class, *lease_namespace, *lease_name;
@@ -94,34 +69,47 @@ static void on_signal(int number)
 static enum dl_rc parse_options(int argc, char **argv, struct arguments *a, struct dl_err *err)
 {
     const struct dl_option options[] = {
-        {"namespaces", .text = &a->spaces},
-        {"syncer-image", .text = &a->syncer_image},
-        {"worker-image", .text = &a->worker_image},
-        {"image-pull-policy", .text = &a->pull_policy},
-        {"scavenge-priority-class", .text = &a->priority_class},
-        {"image-pull-secrets", .text = &a->pull_secrets},
-        {"syncer-memory-max", .text = &a->memory_max},
-        {"syncer-cpu-max", .text = &a->cpu_max},
-        {"syncer-storage-max", .text = &a->storage_max},
-        {"platform", .text = &a->platform},
-        {"lease-namespace", .text = &a->lease_namespace},
-        {"lease-name", .text = &a->lease_name},
-        {"metrics-listen", .text = &a->metrics_listen},
-        {"health-listen", .text = &a->health_listen},
-        {"status-via", .text = &a->status_via},
-        {"kubeconfig", .text = &a->kubeconfig},
-        {"context", .text = &a->context},
-        {"qps", .text = &a->qps},
-        {"burst", .text = &a->burst},
-        {"log-level", .text = &a->log_level},
-        {"leader-elect", .flag = &a->no_election, .clears = true},
-        {"no-leader-elect", .flag = &a->no_election},
-        {"version", .flag = &a->version},
-        {0},
+        {"namespaces", "A,B", "serve jobs in these namespaces only (default: all)", .text = &a->spaces},
+        {"syncer-image", "IMAGE", "image of syncers (default diloco-syncer:" DL_VERSION ")", .text = &a->syncer_image},
+        {"worker-image", "IMAGE", "image of learners and evaluators (default diloco-worker:" DL_VERSION ")",
+         .text = &a->worker_image},
+        {"image-pull-policy", "P", "Always, IfNotPresent or Never (default: the cluster's)", .text = &a->pull_policy},
+        {"image-pull-secrets", "A,B", "Secrets that all job pods name, each in its own namespace",
+         .text = &a->pull_secrets},
+        {"syncer-memory-max", "N", "most memory that sizing gives a syncer (default 32Gi; 0 turns sizing off)",
+         .text = &a->memory_max},
+        {"syncer-cpu-max", "N", "most CPU (default 2)", .text = &a->cpu_max},
+        {"syncer-storage-max", "N", "largest volume (default 500Gi)", .text = &a->storage_max},
+        {"scavenge-priority-class", "NAME", "PriorityClass of pools that scavenge and name none",
+         .text = &a->priority_class},
+        {"platform", "NAME", "kubernetes (default), openshift, autopilot or eks-auto: adapts pods to its rules",
+         .text = &a->platform},
+        {"leader-elect", NULL, "enable leader election (default)", .flag = &a->no_election, .clears = true},
+        {"no-leader-elect", NULL, "disable it, for a single replica", .flag = &a->no_election},
+        {"lease-namespace", "NS", "namespace of the lease and the signing key (default: the operator's own)",
+         .text = &a->lease_namespace},
+        {"lease-name", "NAME", "default diloco-operator", .text = &a->lease_name},
+        {"metrics-listen", "ADDR", "HOST:PORT or :PORT of /metrics (default :8080; empty: none)",
+         .text = &a->metrics_listen},
+        {"health-listen", "ADDR", "address of /healthz and /readyz (default :8081; empty: none)",
+         .text = &a->health_listen},
+        {"status-via", "HOW", "direct: ask syncers at their addresses (default); proxy: through the API server",
+         .text = &a->status_via},
+        {"kubeconfig", "FILE", "default: $KUBECONFIG, the pod's service account, ~/.kube/config",
+         .text = &a->kubeconfig},
+        {"context", "NAME", "kubeconfig context (default: its current one)", .text = &a->context},
+        {"qps", "N", "requests per second to the API server (default 50)", .text = &a->qps},
+        {"burst", "N", "requests at once (default 100)", .text = &a->burst},
+        {"log-level", "LEVEL", "debug, info (default), warn or error", .text = &a->log_level},
+        {"version", NULL, "print the version; --help prints this text", .flag = &a->version},
+        {.before = "Exit status: 0 asked to stop, 1 failed, 2 wrong arguments or configuration."},
     };
     struct dl_operands operands = {0};
     enum dl_rc rc = dl_options_parse(options, argc, argv, &operands, err);
     a->help = operands.wants_help;
+    if (a->help) {
+        dl_options_help(help, options);
+    }
     if (rc == DL_OK && !a->help && operands.count > 0) {
         return dl_err_set(err, DL_EINVAL, "unexpected argument '%s': options only, each with --", operands.items[0]);
     }
@@ -420,7 +408,7 @@ int main(int argc, char **argv)
         return DL_EXIT_USAGE;
     }
     if (program.arguments.help || program.arguments.version) {
-        fputs(program.arguments.help ? help : "diloco-operator " DL_VERSION "\n", stdout);
+        fputs(program.arguments.help ? "" : "diloco-operator " DL_VERSION "\n", stdout);
         return DL_EXIT_OK;
     }
     enum dl_rc rc = take_arguments(&program, &client, &err);

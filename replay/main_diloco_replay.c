@@ -30,17 +30,7 @@
 static const char help[] =
     "diloco replay: replays a run of the built-in trainer in one process, and compares every version with the tape\n"
     "\n"
-    "  diloco replay RUN [options]           RUN: a run folder, or the state folder of every shard\n"
-    "\n"
-    "  --until ROUND       end after this round\n"
-    "  --from CHECKPOINT   begin with the versions of a checkpoint (its name or id). Learners that lived across\n"
-    "                      it are not executed: their pushes must have been kept (syncer.keepPushes)\n"
-    "  --verify-only       check the merges only, with the pushes that the syncer kept (syncer.keepPushes)\n"
-    "  --threads N         compute threads (default: one per core); the result does not depend on it\n"
-    "  --json              the result as JSON\n"
-    "  --quiet             no progress\n"
-    "\n"
-    "Exit codes: 0 all versions are bit-identical, 1 a difference was found, 2 the run cannot be replayed.\n";
+    "  diloco replay RUN [options]           RUN: a run folder, or the state folder of every shard";
 
 struct arguments {
     struct sim_replay_options options;
@@ -56,14 +46,20 @@ static bool parse(int argc, char **argv, struct arguments *out)
     const char *until = NULL, *threads_text = NULL;
     *out = (struct arguments){.options = {.until = UINT64_MAX}};
     const struct dl_option options[] = {
-        {"until", .text = &until},
-        {"from", .text = &out->from},
-        {"verify-only", .flag = &out->options.verify_only},
-        {"threads", .text = &threads_text},
-        {"json", .flag = &out->json},
-        {"quiet", .flag = &out->quiet},
+        {"until", "ROUND", "end after this round", .text = &until},
+        {"from", "CHECKPOINT",
+         "begin with the versions of a checkpoint (its name or id). Learners that lived across it are not executed: "
+         "their pushes must have been kept (syncer.keepPushes)",
+         .text = &out->from},
+        {"verify-only", NULL, "check the merges only, with the pushes that the syncer kept (syncer.keepPushes)",
+         .flag = &out->options.verify_only},
+        {"threads", "N", "compute threads (default: one per core); the result does not depend on it",
+         .text = &threads_text},
+        {"json", NULL, "the result as JSON", .flag = &out->json},
+        {"quiet", NULL, "no progress", .flag = &out->quiet},
         {"version", .flag = &out->version},
-        {0},
+        {.before =
+             "Exit codes: 0 all versions are bit-identical, 1 a difference was found, 2 the run cannot be replayed."},
     };
     struct dl_operands operands;
     struct dl_err err;
@@ -78,6 +74,9 @@ static bool parse(int argc, char **argv, struct arguments *out)
         return false;
     }
     out->help = operands.wants_help;
+    if (out->help) {
+        dl_options_help(help, options);
+    }
     out->options.threads = (uint32_t)threads;
     out->folders = operands.items;
     out->folder_count = (uint32_t)operands.count;
@@ -196,7 +195,7 @@ int main(int argc, char **argv)
         return DL_EXIT_USAGE;
     }
     if (arguments.help || arguments.version) {
-        fputs(arguments.help ? help : "diloco-replay " DL_VERSION "\n", stdout);
+        fputs(arguments.help ? "" : "diloco-replay " DL_VERSION "\n", stdout);
         return DL_EXIT_OK;
     }
     enum dl_rc rc = sim_folders_find(arguments.folders, arguments.folder_count, &folders, &err);

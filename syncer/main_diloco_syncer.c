@@ -23,35 +23,9 @@
 #include "syncer/merge/pool.h"
 #include "syncer/server/server.h"
 
-static const char help[] =
-    "usage: diloco-syncer --job FILE --shard I --listen HOST:PORT --token-file FILE [options]\n"
-    "\n"
-    "Holds one shard of a job's global parameters: merges outer gradients and sends updates.\n"
-    "\n"
-    "  --job FILE           the DecoupledDiLoCoJob, YAML or JSON\n"
-    "  --shard I            which of the job's syncer.shards this is, from 0\n"
-    "  --listen HOST:PORT   address for learners and HTTP; HOST * is all interfaces, PORT 0 any free one\n"
-    "  --token-file FILE    file whose first line is the job's secret; learners show it, or a token made from it\n"
-    "  --state-dir DIR      saves every version there, and resumes from it (default: memory only)\n"
-    "  --port-file FILE     gets the real HOST:PORT once listening\n"
-    "  --result-file FILE   gets one word when the job has ended: succeeded, requested, timeout or failed\n"
-    "  --private            reading /status, /metrics and /checkpoints takes a token, too (diloco token --read-only)\n"
-    "  --tls                speak TLS 1.3 on --listen; tokens pin the syncer's public key\n"
-    "  --tls-cert FILE      the same with a custom certificate (PEM), and\n"
-    "  --tls-key FILE       its key; renewed files are reloaded\n"
-    "  --tls-ca FILE        with TLS: clients must present a certificate from this CA\n"
-    "  --health-listen H:P  plain HTTP port for probes, status, metrics, checkpoints, history and signed orders\n"
-    "  --threads N          threads for merging, and up to 4 for receiving pushes (default: one per CPU)\n"
-    "  --push-bytes-max N   memory limit for pushes, in bytes (default: enough for all learners)\n"
-    "  --log-level LEVEL    debug, info (default), warn or error\n"
-    "  --help, --version    this text; which version this is\n"
-    "\n"
-    "On its port: /healthz /readyz /metrics /status, WebSocket /v1/connect; for administrators POST /stop (ends the "
-    "job),\n"
-    "/finish (the same, as a success), /drain (as SIGTERM).\n"
-    "SIGTERM saves what is under way and ends this process, not the job; a second one ends it at once.\n"
-    "Exit status: 0 job finished or stopped, 1 failed, 2 wrong arguments or input, 4 the job's deadline passed,\n"
-    "5 saved: the job continues when the syncer restarts.\n";
+static const char help[] = "usage: diloco-syncer --job FILE --shard I --listen HOST:PORT --token-file FILE [options]\n"
+                           "\n"
+                           "Holds one shard of a job's global parameters: merges outer gradients and sends updates.";
 
 struct arguments {
     bool is_state_unreadable; /* Preparing failed on an I/O error, which a restart may cure. */
@@ -80,24 +54,38 @@ static int parse_options(int argc, char **argv, struct arguments *arguments)
     struct sy_server_options *out = &arguments->options;
     bool wants_version = false;
     const struct dl_option options[] = {
-        {"job", .text = &arguments->job},
-        {"shard", .text = &arguments->shard},
-        {"listen", .text = &out->listen},
-        {"token-file", .text = &arguments->token_file},
-        {"state-dir", .text = &out->state_dir},
-        {"port-file", .text = &out->port_file},
-        {"result-file", .text = &arguments->result_file},
-        {"private", .flag = &out->is_private},
-        {"tls", .flag = &out->is_secure},
-        {"tls-cert", .text = &out->tls_cert},
-        {"tls-key", .text = &out->tls_key},
-        {"tls-ca", .text = &out->tls_ca},
-        {"health-listen", .text = &out->health_listen},
-        {"threads", .text = &arguments->threads},
-        {"push-bytes-max", .text = &arguments->push_bytes},
-        {"log-level", .text = &arguments->log_level},
-        {"version", .flag = &wants_version},
-        {0},
+        {"job", "FILE", "the DecoupledDiLoCoJob, YAML or JSON", .text = &arguments->job},
+        {"shard", "I", "which of the job's syncer.shards this is, from 0", .text = &arguments->shard},
+        {"listen", "HOST:PORT", "address for learners and HTTP; HOST * is all interfaces, PORT 0 any free one",
+         .text = &out->listen},
+        {"token-file", "FILE", "file whose first line is the job's secret; learners show it, or a token made from it",
+         .text = &arguments->token_file},
+        {"state-dir", "DIR", "saves every version there, and resumes from it (default: memory only)",
+         .text = &out->state_dir},
+        {"port-file", "FILE", "gets the real HOST:PORT once listening", .text = &out->port_file},
+        {"result-file", "FILE", "gets one word when the job has ended: succeeded, requested, timeout or failed",
+         .text = &arguments->result_file},
+        {"private", NULL, "reading /status, /metrics and /checkpoints takes a token, too (diloco token --read-only)",
+         .flag = &out->is_private},
+        {"tls", NULL, "speak TLS 1.3 on --listen; tokens pin the syncer's public key", .flag = &out->is_secure},
+        {"tls-cert", "FILE", "the same with a custom certificate (PEM), and", .text = &out->tls_cert},
+        {"tls-key", "FILE", "its key; renewed files are reloaded", .text = &out->tls_key},
+        {"tls-ca", "FILE", "with TLS: clients must present a certificate from this CA", .text = &out->tls_ca},
+        {"health-listen", "H:P", "plain HTTP port for probes, status, metrics, checkpoints, history and signed orders",
+         .text = &out->health_listen},
+        {"threads", "N", "threads for merging, and up to 4 for receiving pushes (default: one per CPU)",
+         .text = &arguments->threads},
+        {"push-bytes-max", "N", "memory limit for pushes, in bytes (default: enough for all learners)",
+         .text = &arguments->push_bytes},
+        {"log-level", "LEVEL", "debug, info (default), warn or error", .text = &arguments->log_level},
+        {"version", NULL, "print the version; --help prints this text", .flag = &wants_version},
+        {.before = "On its port: /healthz /readyz /metrics /status, WebSocket /v1/connect; for administrators POST "
+                   "/stop (ends the job),\n"
+                   "/finish (the same, as a success), /drain (as SIGTERM).\n"
+                   "SIGTERM saves what is under way and ends this process, not the job; a second one ends it at once.\n"
+                   "Exit status: 0 job finished or stopped, 1 failed, 2 wrong arguments or input, 4 the job's deadline "
+                   "passed,\n"
+                   "5 saved: the job continues when the syncer restarts."},
     };
     struct dl_operands operands;
     struct dl_err err;
@@ -105,7 +93,7 @@ static int parse_options(int argc, char **argv, struct arguments *arguments)
         return usage(err.text);
     }
     if (operands.wants_help || wants_version) {
-        fputs(wants_version ? "diloco-syncer " DL_VERSION "\n" : help, stdout);
+        wants_version ? (void)puts("diloco-syncer " DL_VERSION) : dl_options_help(help, options);
         return DL_EXIT_OK;
     }
     if (operands.count > 0) {

@@ -56,7 +56,7 @@ int main(int argc, char **argv)
         return DL_EXIT_USAGE;
     }
     if (args.help) {
-        wk_args_help(stdout, args.command);
+        wk_args_help(args.command);
         return DL_EXIT_OK;
     }
     if (args.version) {

@@ -20,23 +20,13 @@ static const char token_help[] =
     "usage: diloco token [RUN|ddj/JOB] --learner N | --evaluator N | --admin | --read-only [options]\n"
     "\n"
     "Create an access token. A learner's new token replaces its old one as soon as it is used. For a job in a\n"
-    "cluster, you need permission to get the job's Secret.\n"
-    "\n"
-    "  --learner N      for joining as learner N\n"
-    "  --evaluator N    for joining as evaluator N\n"
-    "  --admin          for commands to the syncers, such as POST /stop\n"
-    "  --read-only      for dashboards and monitoring\n"
-    "  --for TIME       lifetime, e.g. 90m, 12h or 30d (default: no expiry)\n"
-    "  --out FILE       write the token to a file that only you can read, instead of printing it\n"
-    "  --secret FILE    instead of RUN: the secret of manually started syncers (their --token-file)\n"
-    "\n" OP_CLUSTER_HELP;
+    "cluster, you need permission to get the job's Secret.";
 static const char ban_help[] =
     "usage: diloco ban RUN|ddj/JOB LEARNER\n"
     "\n"
     "Disconnect a learner, or `evaluator`, and revoke its token. Its replacements are refused too, until you\n"
     "create a new token with `diloco token`. For a job in a cluster, you need permission to get the job's Secret\n"
-    "and pods/proxy or pods/portforward.\n"
-    "\n" OP_CLUSTER_HELP;
+    "and pods/proxy or pods/portforward.";
 
 struct arguments {
     const char *run, *secret, *out, *lifetime, *id;
@@ -64,13 +54,14 @@ static int parse(int argc, char **argv, struct arguments *out)
     const char *learner = NULL, *evaluator = NULL;
     bool is_admin = false, is_reader = false;
     const struct dl_option options[] = {
-        {"learner", .text = &learner, .is_single = true},
-        {"evaluator", .text = &evaluator, .is_single = true},
-        {"admin", .flag = &is_admin},
-        {"read-only", .flag = &is_reader},
-        {"for", .text = &out->lifetime},
-        {"out", .text = &out->out},
-        {"secret", .text = &out->secret},
+        {"learner", "N", "for joining as learner N", .text = &learner, .is_single = true},
+        {"evaluator", "N", "for joining as evaluator N", .text = &evaluator, .is_single = true},
+        {"admin", NULL, "for commands to the syncers, such as POST /stop", .flag = &is_admin},
+        {"read-only", NULL, "for dashboards and monitoring", .flag = &is_reader},
+        {"for", "TIME", "lifetime, e.g. 90m, 12h or 30d (default: no expiry)", .text = &out->lifetime},
+        {"out", "FILE", "write the token to a file that only you can read, instead of printing it", .text = &out->out},
+        {"secret", "FILE", "instead of RUN: the secret of manually started syncers (their --token-file)",
+         .text = &out->secret},
         {0},
     };
     const struct op_syntax syntax = {.command = "token",

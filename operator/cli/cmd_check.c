@@ -224,23 +224,7 @@ static const char help[] =
     "\n"
     "Validate a job, estimate its resources and warn about doubtful settings, without starting it. JOB.yaml is\n"
     "a manifest as for `kubectl apply`; `-` reads standard input, and FILE#NAME selects one of several jobs.\n"
-    "Name your training program after `--`, as for `diloco run`.\n"
-    "\n"
-    "  --cluster       check the job for a cluster instead of this machine. If kubectl's cluster answers, also\n"
-    "                  check its storage class, quota and nodes; -n, --context and --kubeconfig select another\n"
-    "  --parameters N  size of a custom trainer's model, such as 70B: prints shards, memory, volumes and traffic\n"
-    "\n"
-    "To predict the share of the training that reaches the model:\n"
-    "  --link N        bandwidth of each learner in bit/s, such as 100M\n"
-    "  --step TIME     duration of an inner step, such as 2s\n"
-    "  --latency TIME  one-way latency to the syncer\n"
-    "With these, to recommend how to divide the job's pods into learners:\n"
-    "  --mtbi TIME     mean time between interruptions of one accelerator, such as 12h\n"
-    "  --return TIME   mean time until a lost machine is replaced [10min]\n"
-    "  --machine N     accelerators per pod [8]\n"
-    "  --memory N      bytes per accelerator [80G]\n"
-    "\n"
-    "Exit status: 0 if the job can run, 2 if it cannot.\n";
+    "Name your training program after `--`, as for `diloco run`.";
 
 /* Passed on to diloco sim. */
 enum forecast_option { LINK, STEP, LATENCY, PARAMETERS, MTBI, RETURN, MACHINE, MEMORY, FORECAST_OPTIONS };
@@ -263,17 +247,24 @@ static bool names_place(const struct op_cluster_place *place)
 static int parse(int argc, char **argv, struct arguments *out)
 {
     const struct dl_option options[] = {
-        {"cluster", .flag = &out->is_for_cluster},
+        {"cluster", NULL,
+         "check the job for a cluster instead of this machine. If kubectl's cluster answers, also check its storage "
+         "class, quota and nodes; -n, --context and --kubeconfig select another",
+         .flag = &out->is_for_cluster},
+        {"parameters", "N", "size of a custom trainer's model, such as 70B: prints shards, memory, volumes and traffic",
+         .text = &out->forecast[PARAMETERS]},
+        {"link", "N", "bandwidth of each learner in bit/s, such as 100M", .text = &out->forecast[LINK],
+         .before = "To predict the share of the training that reaches the model:"},
+        {"step", "TIME", "duration of an inner step, such as 2s", .text = &out->forecast[STEP]},
+        {"latency", "TIME", "one-way latency to the syncer", .text = &out->forecast[LATENCY]},
+        {"mtbi", "TIME", "mean time between interruptions of one accelerator, such as 12h",
+         .text = &out->forecast[MTBI],
+         .before = "With these, to recommend how to divide the job's pods into learners:"},
+        {"return", "TIME", "mean time until a lost machine is replaced [10min]", .text = &out->forecast[RETURN]},
+        {"machine", "N", "accelerators per pod [8]", .text = &out->forecast[MACHINE]},
+        {"memory", "N", "bytes per accelerator [80G]", .text = &out->forecast[MEMORY]},
         {"filename", .text = &out->job, .letter = 'f'}, /* As kubectl has it. */
-        {"link", .text = &out->forecast[LINK]},
-        {"step", .text = &out->forecast[STEP]},
-        {"latency", .text = &out->forecast[LATENCY]},
-        {"parameters", .text = &out->forecast[PARAMETERS]},
-        {"mtbi", .text = &out->forecast[MTBI]},
-        {"return", .text = &out->forecast[RETURN]},
-        {"machine", .text = &out->forecast[MACHINE]},
-        {"memory", .text = &out->forecast[MEMORY]},
-        {0},
+        {.before = "Exit status: 0 if the job can run, 2 if it cannot."},
     };
     const struct op_syntax syntax = {.command = "check",
                                      .help = help,

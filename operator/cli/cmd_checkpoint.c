@@ -11,12 +11,7 @@ static const char checkpoint_help[] =
     "Create a checkpoint of a run while it trains. It is consistent across shards and is kept until you remove\n"
     "it. The syncers also create checkpoints automatically. For a job in a cluster, the command waits until the\n"
     "checkpoint is in the job's bucket, and you need permission to get its Secret, and pods/proxy or\n"
-    "pods/portforward.\n"
-    "\n"
-    "  --name NAME   name the new checkpoint\n"
-    "  --list        list the checkpoints; without running syncers, this needs the permissions of `export`\n"
-    "  --remove ID   remove a checkpoint, by id or name, while the run is active\n"
-    "\n" OP_CLUSTER_HELP;
+    "pods/portforward.";
 static const char export_help[] =
     "usage: diloco export [RUN|ddj/JOB] --out DIR [--checkpoint ID | --run ID]\n"
     "\n"
@@ -24,13 +19,7 @@ static const char export_help[] =
     "pause training. For a job in a cluster, you need permission to get its Secret, pods, and pods/proxy or\n"
     "pods/portforward. If its syncers are not running, you must also get its StatefulSet and create and delete\n"
     "pods. After a job is deleted, the command copies the final weights from its output claim; for that you must\n"
-    "also get the claim and create a Secret.\n"
-    "\n"
-    "  --out DIR         output folder; created if missing, and refused if it holds another run's weights\n"
-    "  --checkpoint ID   a checkpoint's id, name or vector clock, or `good` (default: the current weights)\n"
-    "  --run ID          copy an export from the output claim, even if the job exists: `first` for the one in its\n"
-    "                    top folder, or the ID of a subfolder run-ID\n"
-    "\n" OP_CLUSTER_HELP;
+    "also get the claim and create a Secret.";
 
 struct arguments {
     const char *name, *remove, *out, *checkpoint, *run_id;
@@ -58,9 +47,10 @@ int op_cmd_checkpoint(int argc, char **argv)
     OP_AUTO_TARGET target = {0};
     struct dl_err err = {.text = ""};
     const struct dl_option options[] = {
-        {"name", .text = &arguments.name},
-        {"list", .flag = &arguments.is_list},
-        {"remove", .text = &arguments.remove},
+        {"name", "NAME", "name the new checkpoint", .text = &arguments.name},
+        {"list", NULL, "list the checkpoints; without running syncers, this needs the permissions of `export`",
+         .flag = &arguments.is_list},
+        {"remove", "ID", "remove a checkpoint, by id or name, while the run is active", .text = &arguments.remove},
         {0},
     };
     const struct op_syntax syntax = {.command = "checkpoint",
@@ -90,9 +80,14 @@ int op_cmd_export(int argc, char **argv)
     OP_AUTO_TARGET target = {0};
     struct dl_err err = {.text = ""};
     const struct dl_option options[] = {
-        {"out", .text = &arguments.out},
-        {"checkpoint", .text = &arguments.checkpoint},
-        {"run", .text = &arguments.run_id},
+        {"out", "DIR", "output folder; created if missing, and refused if it holds another run's weights",
+         .text = &arguments.out},
+        {"checkpoint", "ID", "a checkpoint's id, name or vector clock, or `good` (default: the current weights)",
+         .text = &arguments.checkpoint},
+        {"run", "ID",
+         "copy an export from the output claim, even if the job exists: `first` for the one in its top folder, or the "
+         "ID of a subfolder run-ID",
+         .text = &arguments.run_id},
         {"name", .text = &arguments.name}, /* Only to be refused: it would pass for a short --namespace. */
         {0},
     };

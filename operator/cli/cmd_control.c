@@ -12,8 +12,7 @@ static const char scale_help[] =
     "Change the number of learners to N, between 0 and the job's learners.max.\n"
     "\n"
     "Or give one learner room for N ranks. Further ranks are killed at once, as by a preemption. The learner\n"
-    "continues with the largest size that the run's --nproc allows, or waits, and grows when N is raised.\n"
-    "\n" OP_CLUSTER_HELP;
+    "continues with the largest size that the run's --nproc allows, or waits, and grows when N is raised.";
 
 int op_cmd_scale(int argc, char **argv)
 {
@@ -79,8 +78,7 @@ static const char stop_help[] =
     "\n"
     "Stop a run gracefully: merge once more, upload a checkpoint if it has a bucket, and export the weights. It can\n"
     "be resumed. For a job in a cluster, you need permission to get its Secret, and pods/proxy or\n"
-    "pods/portforward.\n"
-    "\n" OP_CLUSTER_HELP;
+    "pods/portforward.";
 
 int op_cmd_stop(int argc, char **argv)
 {

@@ -15,12 +15,7 @@ static const char help[] =
     "usage: diloco dashboard [RUN|ddj/JOB]... [options]\n"
     "\n"
     "Open the read-only dashboard of a run in a browser and serve it until Ctrl-C. Finished runs work too, and\n"
-    "several runs are overlaid. To view it from another machine, use ssh -L PORT:127.0.0.1:PORT HOST.\n"
-    "\n"
-    "  --no-open   print the URL without opening a browser\n"
-    "  --host IP   address to listen on (default 127.0.0.1; in a container, 0.0.0.0). The page has no TLS.\n"
-    "  --port N    port to listen on (default: any free port)\n"
-    "\n" OP_CLUSTER_HELP;
+    "several runs are overlaid. To view it from another machine, use ssh -L PORT:127.0.0.1:PORT HOST.";
 
 struct arguments {
     struct op_cluster_place place; /* For jobs in a cluster. */
@@ -35,9 +30,10 @@ static int parse(int argc, char **argv, struct arguments *out)
     char usage[64];
     snprintf(usage, sizeof usage, "name runs or jobs, at most %d, and options (--help)", OP_DASHBOARD_JOBS_MAX);
     const struct dl_option options[] = {
-        {"no-open", .flag = &out->is_quiet},
-        {"host", .text = &out->host},
-        {"port", .text = &out->port},
+        {"no-open", NULL, "print the URL without opening a browser", .flag = &out->is_quiet},
+        {"host", "IP", "address to listen on (default 127.0.0.1; in a container, 0.0.0.0). The page has no TLS.",
+         .text = &out->host},
+        {"port", "N", "port to listen on (default: any free port)", .text = &out->port},
         {0},
     };
     const struct op_syntax syntax = {.command = "dashboard",

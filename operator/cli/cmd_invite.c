@@ -20,34 +20,22 @@ static const char invite_help[] =
     "usage: diloco invite RUN|ddj/JOB --site NAME [options]\n"
     "\n"
     "Write an invitation, with which another site adds learners to the job: by `diloco join`, or by `kubectl apply`\n"
-    "in its own cluster. The job needs `diloco run --listen` or syncer.expose.\n" RIGHTS "\n"
-    "  --site NAME      the site's name, e.g. lab-b\n"
-    "  --learners N     how many learners it may run (default: 1)\n"
-    "  --for TIME       lifetime, e.g. 90m, 12h or 30d (default: 30d)\n"
-    "  --renew          extend the site's invitations to that time from now; the site keeps its file and learners\n"
-    "  --out FILE       where to write it (default: NAME.invitation)\n"
-    "  --url URL        the job's address as the site sees it, e.g. https://train.example.org\n"
-    "  --ca FILE        the CA of a proxy that terminates TLS, unless it is a public one\n"
-    "\n" OP_CLUSTER_HELP;
+    "in its own cluster. The job needs `diloco run --listen` or syncer.expose.\n" RIGHTS;
 static const char list_help[] = "usage: diloco invitations [RUN|ddj/JOB]\n"
                                 "\n"
-                                "List a job's invitations.\n" RIGHTS "\n" OP_CLUSTER_HELP;
+                                "List a job's invitations.\n" RIGHTS;
 static const char revoke_help[] =
     "usage: diloco revoke RUN|ddj/JOB SITE|LEARNER\n"
     "\n"
     "Revoke all invitations of a site, or the one that covers a learner id, and disconnect their learners.\n"
     "The job may be running or stopped. In a cluster, a running job needs the permissions of `diloco invite`, and\n"
-    "a stopped one those of `diloco rollback`.\n"
-    "\n" OP_CLUSTER_HELP;
+    "a stopped one those of `diloco rollback`.";
 static const char vouch_help[] =
     "usage: diloco vouch RUN|ddj/JOB SITE [--code]\n"
     "\n"
     "Merge a site's pushes even if their direction disagrees with the others', as it does when its data differs.\n"
     "Norms and NaN are still checked, but the site can then damage the model. This covers the site's active\n"
-    "invitations, until they are revoked.\n" RIGHTS "\n"
-    "  --code           instead, let the site train with code that you have abandoned in a rollback, until the\n"
-    "                   next rollback\n"
-    "\n" OP_CLUSTER_HELP;
+    "invitations, until they are revoked.\n" RIGHTS;
 
 struct arguments {
     const char *run, *site, *out, *url, *ca;
@@ -139,10 +127,15 @@ int op_cmd_invite(int argc, char **argv)
     struct arguments arguments = {0};
     const char *learners = "1", *lifetime = OP_INVITATION_LIFETIME;
     const struct dl_option options[] = {
-        {"site", .text = &arguments.site}, {"learners", .text = &learners},
-        {"for", .text = &lifetime},        {"renew", .flag = &arguments.renews},
-        {"out", .text = &arguments.out},   {"url", .text = &arguments.url},
-        {"ca", .text = &arguments.ca},     {0},
+        {"site", "NAME", "the site's name, e.g. lab-b", .text = &arguments.site},
+        {"learners", "N", "how many learners it may run (default: 1)", .text = &learners},
+        {"for", "TIME", "lifetime, e.g. 90m, 12h or 30d (default: 30d)", .text = &lifetime},
+        {"renew", NULL, "extend the site's invitations to that time from now; the site keeps its file and learners",
+         .flag = &arguments.renews},
+        {"out", "FILE", "where to write it (default: NAME.invitation)", .text = &arguments.out},
+        {"url", "URL", "the job's address as the site sees it, e.g. https://train.example.org", .text = &arguments.url},
+        {"ca", "FILE", "the CA of a proxy that terminates TLS, unless it is a public one", .text = &arguments.ca},
+        {0},
     };
     const struct op_syntax syntax = {.command = "invite",
                                      .help = invite_help,
@@ -296,7 +289,12 @@ int op_cmd_revoke(int argc, char **argv)
 int op_cmd_vouch(int argc, char **argv)
 {
     struct arguments arguments = {0};
-    const struct dl_option options[] = {{"code", .flag = &arguments.accepts_code}, {0}};
+    const struct dl_option options[] = {
+        {"code", NULL,
+         "instead, let the site train with code that you have abandoned in a rollback, until the next rollback",
+         .flag = &arguments.accepts_code},
+        {0},
+    };
     int code = parse_site((struct op_syntax){.command = "vouch", .help = vouch_help, .options = options}, argc, argv,
                           &arguments);
     return code >= 0 ? code : with_job("vouch", &arguments, vouch);

@@ -20,25 +20,7 @@ static const char help[] =
     "usage: diloco join FILE [options] [-- PROGRAM ARGS...]\n"
     "\n"
     "Add learners on this machine to a remote job, and restart those that fail. FILE comes from `diloco invite`;\n"
-    "several machines can share it. Only outbound connections are needed, and https_proxy is honored.\n"
-    "\n"
-    "  --learners N             learners on this machine (default: 1)\n"
-    "  --nproc N, MIN:MAX       processes per learner, with the environment variables that torchrun sets\n"
-    "  --dir RUN                folder for logs (default: the next free runs/<job>-<n>); may be used again\n"
-    "  --url URL                the job's address, if it differs from the invitation's\n"
-    "  --wait TIME              give up when the job is unreachable or stopped for this long (default: 1h;\n"
-    "                           under Slurm, 3m until the job first answers)\n"
-    "  --grace TIME             time for a learner to push and save when it is stopped (default: 5s; under Slurm, "
-    "30s)\n"
-    "  --no-tty                 print plain lines instead of the live view\n"
-    "\n"
-    "With the built-in trainer (each may be repeated):\n"
-    "  --data PATH              this machine's copy of training.data.paths (default: the same paths)\n"
-    "  --validation-data PATH   the same for training.data.validationPaths\n"
-    "  --learner-arg ARG        append an argument to each learner's command line\n"
-    "\n"
-    "Ctrl-C or SIGTERM leaves the job, which continues without this machine.\n"
-    "Exit status: 0 job finished, 1 failed, 2 invalid input, 3 refused, 4 unreachable, 5 left or job stopped.\n";
+    "several machines can share it. Only outbound connections are needed, and https_proxy is honored.";
 
 struct arguments {
     const char *file, *url;
@@ -70,19 +52,29 @@ static int parse(int argc, char **argv, struct arguments *out)
     out->data.items = out->data_items;
     out->validation.items = out->validation_items;
     const struct dl_option options[] = {
-        {"learners", .text = &learners},
-        {"nproc", .text = &ranks},
-        {"dir", .text = &out->run.dir},
-        {"url", .text = &out->url},
-        {"wait", .text = &wait},
-        {"grace", .text = &grace},
-        {"no-tty", .flag = &out->run.plain},
-        {"data", .text = (const char **)out->data_items, .count = &out->data.count, .count_max = PATHS_MAX},
-        {"validation-data", .text = (const char **)out->validation_items, .count = &out->validation.count,
-         .count_max = PATHS_MAX},
-        {"learner-arg", .text = out->run.learner_arguments, .count = &out->run.learner_argument_count,
-         .count_max = OP_LEARNER_ARGUMENTS_MAX},
-        {0},
+        {"learners", "N", "learners on this machine (default: 1)", .text = &learners},
+        {"nproc", "N, MIN:MAX", "processes per learner, with the environment variables that torchrun sets",
+         .text = &ranks},
+        {"dir", "RUN", "folder for logs (default: the next free runs/<job>-<n>); may be used again",
+         .text = &out->run.dir},
+        {"url", "URL", "the job's address, if it differs from the invitation's", .text = &out->url},
+        {"wait", "TIME",
+         "give up when the job is unreachable or stopped for this long (default: 1h; under Slurm, 3m until the job "
+         "first answers)",
+         .text = &wait},
+        {"grace", "TIME", "time for a learner to push and save when it is stopped (default: 5s; under Slurm, 30s)",
+         .text = &grace},
+        {"no-tty", NULL, "print plain lines instead of the live view", .flag = &out->run.plain},
+        {"data", "PATH", "this machine's copy of training.data.paths (default: the same paths)",
+         .text = (const char **)out->data_items, .count = &out->data.count, .count_max = PATHS_MAX,
+         .before = "With the built-in trainer (each may be repeated):"},
+        {"validation-data", "PATH", "the same for training.data.validationPaths",
+         .text = (const char **)out->validation_items, .count = &out->validation.count, .count_max = PATHS_MAX},
+        {"learner-arg", "ARG", "append an argument to each learner's command line", .text = out->run.learner_arguments,
+         .count = &out->run.learner_argument_count, .count_max = OP_LEARNER_ARGUMENTS_MAX},
+        {.before = "Ctrl-C or SIGTERM leaves the job, which continues without this machine.\n"
+                   "Exit status: 0 job finished, 1 failed, 2 invalid input, 3 refused, 4 unreachable, 5 left or job "
+                   "stopped."},
     };
     const struct op_syntax syntax = {.command = "join",
                                      .help = help,

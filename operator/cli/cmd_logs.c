@@ -8,13 +8,7 @@ static const char help[] =
     "\n"
     "Print a learner's output, and follow it through restarts until the job ends. RUN is a run folder (default:\n"
     "the newest one in ./runs). In a cluster, a job stores the end of each script's output, which is printed\n"
-    "once its pods are gone. That needs the permissions of `diloco export`.\n"
-    "\n"
-    "  --learner N   the learner's ID (default: 0, or in a cluster the lowest one that has a pod)\n"
-    "  --rank N      one of its processes, or in a cluster one of its pods (default: 0)\n"
-    "  --no-follow   print what is there, and exit\n"
-    "  --previous    in a cluster, print the stored ends of all its starts (default: the learner that failed last)\n"
-    "\n" OP_CLUSTER_HELP;
+    "once its pods are gone. That needs the permissions of `diloco export`.";
 
 static bool parse_index(const char *text, uint32_t count, uint32_t *out)
 {
@@ -28,10 +22,13 @@ int op_cmd_logs(int argc, char **argv)
     struct op_logs_query wanted = {.follows = true};
     const char *learner = NULL, *rank = "0";
     const struct dl_option options[] = {
-        {"learner", .text = &learner},
-        {"rank", .text = &rank},
-        {"no-follow", .flag = &wanted.follows, .clears = true},
-        {"previous", .flag = &wanted.is_previous},
+        {"learner", "N", "the learner's ID (default: 0, or in a cluster the lowest one that has a pod)",
+         .text = &learner},
+        {"rank", "N", "one of its processes, or in a cluster one of its pods (default: 0)", .text = &rank},
+        {"no-follow", NULL, "print what is there, and exit", .flag = &wanted.follows, .clears = true},
+        {"previous", NULL,
+         "in a cluster, print the stored ends of all its starts (default: the learner that failed last)",
+         .flag = &wanted.is_previous},
         {0},
     };
     const struct op_syntax syntax = {.command = "logs",

@@ -13,12 +13,7 @@ static const char rollback_help[] =
     "\n"
     "Suspend a job in a cluster, roll it back to a checkpoint, and resume it. If the command is interrupted, run\n"
     "it again. You need permission to patch the job, to get its StatefulSet and pods/log, and to get, create and\n"
-    "delete pods. For a local run, use: diloco run --resume RUN --checkpoint ID\n"
-    "\n"
-    "  --checkpoint ID   id or name (default: `good`, the newest checkpoint with a low validation loss, or\n"
-    "                    without evaluations the last one after which the training loss stayed normal)\n"
-    "  --list            list the checkpoints\n"
-    "\n" OP_CLUSTER_HELP;
+    "delete pods. For a local run, use: diloco run --resume RUN --checkpoint ID";
 
 /* Says what a failure has left behind, and what to type next. */
 static void advise(const char *job, const struct op_cluster_place *place, const struct op_rollback *rollback)
@@ -41,8 +36,11 @@ int op_cmd_rollback(int argc, char **argv)
     const char *checkpoint = NULL;
     bool is_list = false;
     const struct dl_option options[] = {
-        {"checkpoint", .text = &checkpoint},
-        {"list", .flag = &is_list},
+        {"checkpoint", "ID",
+         "id or name (default: `good`, the newest checkpoint with a low validation loss, or without evaluations the "
+         "last one after which the training loss stayed normal)",
+         .text = &checkpoint},
+        {"list", NULL, "list the checkpoints", .flag = &is_list},
         {0},
     };
     const struct op_syntax syntax = {.command = "rollback",

@@ -17,34 +17,7 @@ static const char help[] =
     "       diloco run --resume RUN [JOB.yaml] [options]\n"
     "\n"
     "Train a job on this machine, with the built-in trainer or with the program after `--`. Starts the syncers,\n"
-    "the learners and an evaluator, restarts those that fail, and writes RUN/report.md.\n"
-    "\n"
-    "  --dir RUN            run folder (default: the next free runs/<job>-<n>); never overwritten\n"
-    "  --resume RUN         resume this run; JOB.yaml may change mutable fields such as the token budget\n"
-    "  --checkpoint ID      with --resume: first roll back to this checkpoint (id, name or vector clock), or to\n"
-    "                       `good`, the newest one whose validation loss is within 5% of the lowest\n"
-    "  --chaos LIST         inject faults at given shares of the token budget, e.g. kill@35%:2,join@55%:\n"
-    "                       kill@P%[:ID], kill-syncer@P%[:SHARD], join@P%[:COUNT], leave@P%[:COUNT] and the kinds\n"
-    "                       in `diloco chaos --help`; or at random: mtbi=10s,for=3min,seed=1,kinds=kill+cut\n"
-    "  --tls                use TLS 1.3; other clients can verify the syncers with RUN/tls/ca.pem\n"
-    "  --listen HOST:PORT   accept remote learners there, e.g. '*:7443'; see `diloco invite`\n"
-    "  --no-tty             print plain lines instead of the live view\n"
-    "  --results FILE       write the run's metrics as JSON\n"
-    "  --log-level LEVEL    debug, info (default), warn or error\n"
-    "  --bin-dir DIR        folder of diloco-syncer and diloco-worker (default: next to this program)\n"
-    "\n"
-    "With the built-in trainer:\n"
-    "  --sample TEXT        after training, generate text from this prompt\n"
-    "  --learner-arg ARG    append an argument to each learner's command line; may be repeated\n"
-    "\n"
-    "With your own program:\n"
-    "  --nproc N            processes per learner, with the environment variables that torchrun sets\n"
-    "  --nproc MIN:MAX      the same, but a learner shrinks while it lacks room (see `diloco scale --help`);\n"
-    "                       MIN:MAX:STEP allows only every STEP-th size\n"
-    "  --evaluator COMMAND  a program that evaluates the merged model, e.g. \"python3 eval.py\"\n"
-    "\n"
-    "Ctrl-C stops the run gracefully and exports the weights; a second Ctrl-C kills it. The exit status is then\n"
-    "5, and the run can be resumed.\n";
+    "the learners and an evaluator, restarts those that fail, and writes RUN/report.md.";
 
 struct arguments {
     const char *job, *bin_dir, *chaos; /* `job` NULL: that of the run that is resumed. */
@@ -73,23 +46,41 @@ static int parse(int argc, char **argv, struct arguments *out)
     const char *ranks = NULL;
     out->run.log_level = "info";
     const struct dl_option options[] = {
-        {"dir", .text = &out->run.dir},
-        {"resume", .text = &out->run.resume},
-        {"checkpoint", .text = &out->run.checkpoint},
-        {"no-tty", .flag = &out->run.plain},
-        {"chaos", .text = &out->chaos},
-        {"sample", .text = &out->run.sample},
-        {"results", .text = &out->run.results},
-        {"log-level", .text = &out->run.log_level},
-        {"bin-dir", .text = &out->bin_dir},
-        {"learner-arg", .text = out->run.learner_arguments, .count = &out->run.learner_argument_count,
+        {"dir", "RUN", "run folder (default: the next free runs/<job>-<n>); never overwritten", .text = &out->run.dir},
+        {"resume", "RUN", "resume this run; JOB.yaml may change mutable fields such as the token budget",
+         .text = &out->run.resume},
+        {"checkpoint", "ID",
+         "with --resume: first roll back to this checkpoint (id, name or vector clock), or to `good`, the newest one "
+         "whose validation loss is within 5% of the lowest",
+         .text = &out->run.checkpoint},
+        {"chaos", "LIST",
+         "inject faults at given shares of the token budget, e.g. kill@35%:2,join@55%: kill@P%[:ID], "
+         "kill-syncer@P%[:SHARD], join@P%[:COUNT], leave@P%[:COUNT] and the kinds in `diloco chaos --help`; or at "
+         "random: mtbi=10s,for=3min,seed=1,kinds=kill+cut",
+         .text = &out->chaos},
+        {"tls", NULL, "use TLS 1.3; other clients can verify the syncers with RUN/tls/ca.pem", .flag = &out->run.tls},
+        {"listen", "HOST:PORT", "accept remote learners there, e.g. '*:7443'; see `diloco invite`",
+         .text = &out->run.listen},
+        {"no-tty", NULL, "print plain lines instead of the live view", .flag = &out->run.plain},
+        {"results", "FILE", "write the run's metrics as JSON", .text = &out->run.results},
+        {"log-level", "LEVEL", "debug, info (default), warn or error", .text = &out->run.log_level},
+        {"bin-dir", "DIR", "folder of diloco-syncer and diloco-worker (default: next to this program)",
+         .text = &out->bin_dir},
+        {"sample", "TEXT", "after training, generate text from this prompt", .text = &out->run.sample,
+         .before = "With the built-in trainer:"},
+        {"learner-arg", "ARG", "append an argument to each learner's command line; may be repeated",
+         .text = out->run.learner_arguments, .count = &out->run.learner_argument_count,
          .count_max = OP_LEARNER_ARGUMENTS_MAX},
-        {"tls", .flag = &out->run.tls},
-        {"listen", .text = &out->run.listen},
-        {"evaluator", .text = &out->evaluator},
-        {"nproc", .text = &ranks},
+        {"nproc", "N",
+         "processes per learner, with the environment variables that torchrun sets. With MIN:MAX, a learner shrinks "
+         "while it lacks room (see `diloco scale --help`); MIN:MAX:STEP allows only every STEP-th size",
+         .text = &ranks, .before = "With your own program:"},
+        {"evaluator", "COMMAND", "a program that evaluates the merged model, e.g. \"python3 eval.py\"",
+         .text = &out->evaluator},
         {"filename", .text = &out->job, .letter = 'f'}, /* As kubectl has it. */
-        {0},
+        {.before = "Ctrl-C stops the run gracefully and exports the weights; a second Ctrl-C kills it. The exit status "
+                   "is then\n"
+                   "5, and the run can be resumed."},
     };
     const struct op_syntax syntax = {
         .command = "run",

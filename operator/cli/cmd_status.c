@@ -37,9 +37,10 @@ static enum dl_rc source_open(const struct wanted *wanted, struct op_target *out
 static int parse(const char *command, const char *help, int argc, char **argv, struct wanted *out)
 {
     const struct dl_option options[] = {
-        {"tls-ca", .text = &out->ca},
-        {"token-file", .text = &out->token_file},
-        {"json", .flag = &out->is_json},
+        {"json", NULL, "print JSON", .flag = &out->is_json},
+        {"token-file", "FILE", "any token of the job, which also verifies an https:// syncer",
+         .text = &out->token_file},
+        {"tls-ca", "FILE", "verify the syncer with this CA instead of the system's", .text = &out->ca},
         {0},
     };
     const struct op_syntax syntax = {.command = command,
@@ -86,12 +87,7 @@ static const char status_help[] =
     "\n"
     "Show a job's progress and learners. RUN is a run folder (default: the newest one in ./runs). URL is a\n"
     "syncer's http:// or https:// address; separate several shards with commas. For a job in a cluster, you need\n"
-    "permission to get decoupleddilocojobs, and pods/proxy or pods/portforward.\n"
-    "\n"
-    "  --json              print JSON\n"
-    "  --token-file FILE   any token of the job, which also verifies an https:// syncer\n"
-    "  --tls-ca FILE       verify the syncer with this CA instead of the system's\n"
-    "\n" OP_CLUSTER_HELP;
+    "permission to get decoupleddilocojobs, and pods/proxy or pods/portforward.";
 
 int op_cmd_status(int argc, char **argv)
 {
@@ -118,10 +114,9 @@ int op_cmd_status(int argc, char **argv)
 
 /* --- top --- */
 
-static const char top_help[] =
-    "usage: diloco top [RUN|URL|ddj/JOB] [options]\n"
-    "\n"
-    "Watch a job's status until it ends. Ctrl-C leaves the job running. See `diloco status --help` for options.";
+static const char top_help[] = "usage: diloco top [RUN|URL|ddj/JOB] [options]\n"
+                               "\n"
+                               "Watch a job's status until it ends. Ctrl-C leaves the job running.";
 
 /* Without a terminal, the headline of the outcome is printed whenever its `reason` changes, and at the end. */
 static void show_top(const struct op_view *view, struct op_terminal *terminal, char reason[OP_CONDITION_REASON_MAX])

@@ -21,25 +21,6 @@
 
 #define GPUS_MAX 64
 
-#define JOIN_HELP                                                                                                      \
-    "To add learners to a job in another cluster, which needs syncer.expose. You need permission to get its Secret.\n" \
-    "  --join CONTEXT/JOB     that job, by its kubeconfig context and its name\n"                                      \
-    "  --join-namespace NAME  its namespace (default: -n, or its context's)\n"                                         \
-    "  --site NAME            this cluster's name in that job (default: --context)\n"                                  \
-    "  --learners N           how many are invited, and started without a manifest (default: 1, or the manifest's)\n"  \
-    "  --url URL              its address as seen from here (default: its own)\n"                                      \
-    "  --ca FILE              the private CA of its Ingress or Gateway\n"
-
-#define RESUME_HELP                                                                                                    \
-    "To attach to a job, or to change it in any phase. It gets this folder's code if its script is here, and keeps\n"  \
-    "the command and options that you omit. Running learners are replaced a few at a time.\n"                          \
-    "Changed files are listed first. A folder that has little in common with the job's code needs the command.\n"      \
-    "  --resume JOB      that job; JOB.yaml may change its mutable fields\n"                                           \
-    "  --budget N        its new total training.tokenBudget, such as 20B\n"                                            \
-    "  --checkpoint ID   first roll back to this checkpoint, or to `good`\n"                                           \
-    "  --keep-code       do not ship this folder; without other options, only attach\n"                                \
-    "  --continue        continue a suspended, stopped or failed job even if nothing has changed\n"
-
 _Static_assert(OP_CODE_MIB_MAX == 8, "the help names this limit");
 static const char help[] =
     "usage: diloco submit JOB.yaml [options] -- PROGRAM ARGS...\n"
@@ -48,20 +29,7 @@ static const char help[] =
     "\n"
     "Train on Kubernetes with the code in the working folder. Creates the next free job <name>-<n>, shows its\n"
     "progress, and saves the learners' output and the weights in runs/<name>-<n>. The folder may pack to 8 MiB,\n"
-    "not counting what .gitignore lists. Likely credentials are left out. The options apply to all pools.\n"
-    "\n"
-    "  --image IMAGE        with PyTorch or JAX (default: the template's, or " OP_DEFAULT_IMAGE ")\n"
-    "  --gpus N             NVIDIA GPUs for each learner's pod; `torchrun` starts one process for each\n"
-    "  --requirements FILE  install these with pip whenever a pod starts\n"
-    "  --data CLAIM         mount this PersistentVolumeClaim read-only at /data\n"
-    "  --env-from SECRET    set environment variables from this Secret\n"
-    "  --evaluator COMMAND  report the merged model's validation loss with this script, in one more pod;\n"
-    "                       with --resume, an empty COMMAND removes it\n"
-    "  --dry-run            print the manifests, under the job's own name; only --resume reads the cluster\n"
-    "  --no-tty             print plain lines instead of the live view\n"
-    "\n" RESUME_HELP "\n" JOIN_HELP "\n" OP_CLUSTER_HELP "\n"
-    "\n"
-    "Ctrl-C detaches with exit status 5, and the job keeps running.\n";
+    "not counting what .gitignore lists. Likely credentials are left out. The options apply to all pools.";
 
 struct arguments {
     const char *manifest, *evaluator;
@@ -156,26 +124,46 @@ static int parse(int argc, char **argv, struct arguments *out)
         }
     }
     const struct dl_option options[] = {
-        {"image", .text = &submission->image, .is_single = true},
-        {"requirements", .text = &submission->requirements, .is_single = true},
-        {"data", .text = &submission->data_claim, .is_single = true},
-        {"env-from", .text = &submission->secret, .is_single = true},
-        {"evaluator", .text = &out->evaluator},
-        {"gpus", .text = &gpus},
-        {"join", .text = &out->join.target, .is_single = true},
-        {"join-namespace", .text = &out->join.namespace},
-        {"site", .text = &out->join.site},
-        {"learners", .text = &out->join.learners},
-        {"url", .text = &out->join.url},
-        {"ca", .text = &out->join.ca},
-        {"resume", .text = &out->resume.job, .is_single = true},
-        {"budget", .text = &budget},
-        {"checkpoint", .text = &out->resume.checkpoint},
-        {"keep-code", .flag = &out->resume.keeps_code},
-        {"continue", .flag = &out->resume.continues},
-        {"dry-run", .flag = &out->is_dry_run},
-        {"no-tty", .flag = &out->is_plain},
-        {0},
+        {"image", "IMAGE", "with PyTorch or JAX (default: the template's, or " OP_DEFAULT_IMAGE ")",
+         .text = &submission->image, .is_single = true},
+        {"gpus", "N", "NVIDIA GPUs for each learner's pod; `torchrun` starts one process for each", .text = &gpus},
+        {"requirements", "FILE", "install these with pip whenever a pod starts", .text = &submission->requirements,
+         .is_single = true},
+        {"data", "CLAIM", "mount this PersistentVolumeClaim read-only at /data", .text = &submission->data_claim,
+         .is_single = true},
+        {"env-from", "SECRET", "set environment variables from this Secret", .text = &submission->secret,
+         .is_single = true},
+        {"evaluator", "COMMAND",
+         "report the merged model's validation loss with this script, in one more pod; with --resume, an empty COMMAND "
+         "removes it",
+         .text = &out->evaluator},
+        {"dry-run", NULL, "print the manifests, under the job's own name; only --resume reads the cluster",
+         .flag = &out->is_dry_run},
+        {"no-tty", NULL, "print plain lines instead of the live view", .flag = &out->is_plain},
+        {"resume", "JOB", "that job; JOB.yaml may change its mutable fields", .text = &out->resume.job,
+         .is_single = true,
+         .before = "To attach to a job, or to change it in any phase. It gets this folder's code if its script is "
+                   "here, and keeps\n"
+                   "the command and options that you omit. Running learners are replaced a few at a time.\n"
+                   "Changed files are listed first. A folder that has little in common with the job's code needs the "
+                   "command."},
+        {"budget", "N", "its new total training.tokenBudget, such as 20B", .text = &budget},
+        {"checkpoint", "ID", "first roll back to this checkpoint, or to `good`", .text = &out->resume.checkpoint},
+        {"keep-code", NULL, "do not ship this folder; without other options, only attach",
+         .flag = &out->resume.keeps_code},
+        {"continue", NULL, "continue a suspended, stopped or failed job even if nothing has changed",
+         .flag = &out->resume.continues},
+        {"join", "CONTEXT/JOB", "that job, by its kubeconfig context and its name", .text = &out->join.target,
+         .is_single = true,
+         .before = "To add learners to a job in another cluster, which needs syncer.expose. You need permission to get "
+                   "its Secret."},
+        {"join-namespace", "NAME", "its namespace (default: -n, or its context's)", .text = &out->join.namespace},
+        {"site", "NAME", "this cluster's name in that job (default: --context)", .text = &out->join.site},
+        {"learners", "N", "how many are invited, and started without a manifest (default: 1, or the manifest's)",
+         .text = &out->join.learners},
+        {"url", "URL", "its address as seen from here (default: its own)", .text = &out->join.url},
+        {"ca", "FILE", "the private CA of its Ingress or Gateway", .text = &out->join.ca},
+        {.before = "Ctrl-C detaches with exit status 5, and the job keeps running."},
     };
     const struct op_syntax syntax = {.command = "submit",
                                      .help = help,

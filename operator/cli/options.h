@@ -6,12 +6,6 @@
 #include "operator/cli/cli.h"
 #include "operator/target/target.h"
 
-#define OP_CLUSTER_HELP                                                                                                \
-    "For a job in a cluster (ddj/JOB), as in kubectl:\n"                                                               \
-    "  -n, --namespace NAME   the job's namespace\n"                                                                   \
-    "  --context NAME         the kubeconfig context\n"                                                                \
-    "  --kubeconfig FILE      the kubeconfig file"
-
 struct op_syntax {
     const char *command, *help;
     const struct dl_option *options; /* NULL: it has none of its own. */

@@ -34,26 +34,7 @@ static const char help[] =
     "       diloco-export --from HOST:PORT [--from HOST:PORT ...] --token-file FILE --out DIR [--checkpoint ID]\n"
     "\n"
     "Export a job's weights as safetensors in Hugging Face layout, list its checkpoints, or roll it back.\n"
-    "Exporting is safe while the syncers run and does not block merges.\n"
-    "\n"
-    "  --state-dir DIR    a shard's state folder; repeat it for each shard, in order\n"
-    "  --from HOST:PORT   read a shard from its export server instead; repeat it for each shard, in order\n"
-    "  --out DIR          output folder; created if missing, and refused if it holds another run's weights\n"
-    "  --checkpoint ID    a checkpoint's id, name or versions (see --list), or `good` for the newest one with a low\n"
-    "                     validation loss (default: the newest versions)\n"
-    "  --upload JOB       also upload the output to the bucket that this job file names\n"
-    "  --list             list the checkpoints, newest first\n"
-    "  --roll-back ID     roll the job back to a checkpoint; stop its syncers and learners first\n"
-    "                     (for a local run, use `diloco run --resume RUN --checkpoint ID`)\n"
-    "  --check            only verify that the rollback is possible, and print the checkpoint's id\n"
-    "  --shard S/N        the folder holds shard S (from 0) of N, and the others are on other machines;\n"
-    "                     --check all of them before you roll one back\n"
-    "  --revoke SITE      revoke a site's invitations while no syncer runs, as `diloco revoke` does\n"
-    "  --serve HOST:PORT  run an export server for the folder, until SIGTERM or an hour without requests\n"
-    "  --exports DIR      serve the exports in this folder instead of a shard's state\n"
-    "  --token-file FILE  the job's secret, for --serve and --from\n"
-    "\n"
-    "Exit status: 0 success, 1 failure, 2 invalid arguments or nothing found.\n";
+    "Exporting is safe while the syncers run and does not block merges.";
 
 struct arguments {
     struct sy_export_options options;
@@ -248,21 +229,36 @@ static int parse(int argc, char **argv, struct arguments *out)
     const char *shard = NULL;
     bool wants_version = false;
     const struct dl_option options[] = {
-        {"state-dir", .text = out->options.dirs, .count = &out->options.dir_count, .count_max = DL_SPEC_SHARDS_MAX},
-        {"checkpoint", .text = &out->options.checkpoint},
-        {"out", .text = &out->options.out},
-        {"list", .flag = &out->is_list},
-        {"roll-back", .text = &out->back_to},
-        {"revoke", .text = &out->revoked},
-        {"check", .flag = &out->is_check},
-        {"shard", .text = &shard},
-        {"from", .text = out->servers, .count = &out->server_count, .count_max = DL_SPEC_SHARDS_MAX},
-        {"serve", .text = &out->listen},
-        {"token-file", .text = &out->token_file},
-        {"upload", .text = &out->upload},
-        {"exports", .text = &out->exports},
+        {"state-dir", "DIR", "a shard's state folder; repeat it for each shard, in order", .text = out->options.dirs,
+         .count = &out->options.dir_count, .count_max = DL_SPEC_SHARDS_MAX},
+        {"from", "HOST:PORT", "read a shard from its export server instead; repeat it for each shard, in order",
+         .text = out->servers, .count = &out->server_count, .count_max = DL_SPEC_SHARDS_MAX},
+        {"out", "DIR", "output folder; created if missing, and refused if it holds another run's weights",
+         .text = &out->options.out},
+        {"checkpoint", "ID",
+         "a checkpoint's id, name or versions (see --list), or `good` for the newest one with a low validation loss "
+         "(default: the newest versions)",
+         .text = &out->options.checkpoint},
+        {"upload", "JOB", "also upload the output to the bucket that this job file names", .text = &out->upload},
+        {"list", NULL, "list the checkpoints, newest first", .flag = &out->is_list},
+        {"roll-back", "ID",
+         "roll the job back to a checkpoint; stop its syncers and learners first (for a local run, use `diloco run "
+         "--resume RUN --checkpoint ID`)",
+         .text = &out->back_to},
+        {"check", NULL, "only verify that the rollback is possible, and print the checkpoint's id",
+         .flag = &out->is_check},
+        {"shard", "S/N",
+         "the folder holds shard S (from 0) of N, and the others are on other machines; --check all of them before you "
+         "roll one back",
+         .text = &shard},
+        {"revoke", "SITE", "revoke a site's invitations while no syncer runs, as `diloco revoke` does",
+         .text = &out->revoked},
+        {"serve", "HOST:PORT", "run an export server for the folder, until SIGTERM or an hour without requests",
+         .text = &out->listen},
+        {"exports", "DIR", "serve the exports in this folder instead of a shard's state", .text = &out->exports},
+        {"token-file", "FILE", "the job's secret, for --serve and --from", .text = &out->token_file},
         {"version", .flag = &wants_version},
-        {0},
+        {.before = "Exit status: 0 success, 1 failure, 2 invalid arguments or nothing found."},
     };
     struct dl_operands operands;
     struct dl_err err;
@@ -270,7 +266,7 @@ static int parse(int argc, char **argv, struct arguments *out)
         return usage(err.text);
     }
     if (operands.wants_help || wants_version) {
-        fputs(wants_version ? "diloco-export " DL_VERSION "\n" : help, stdout);
+        wants_version ? (void)puts("diloco-export " DL_VERSION) : dl_options_help(help, options);
         return DL_EXIT_OK;
     }
     if (shard != NULL && !read_shard(shard, &out->options)) {
