@@ -8,6 +8,7 @@
 
 #include "common/exit_codes.h"
 #include "common/mem.h"
+#include "common/os/run_name.h"
 #include "common/text/options.h"
 #include "common/version.h"
 #include "forecast/answer.h"
@@ -34,6 +35,7 @@ struct arguments {
     struct sim_question question;
     const char *capacity, *html;
     struct dl_operands files;
+    char run[PATH_MAX];
     bool share, explain, json, version;
     bool is_plan; /* An option was given that only a plan takes. */
 };
@@ -110,8 +112,9 @@ static enum dl_rc answer(struct arguments *arguments, char **files, struct dl_er
                         ? dl_err_set(err, DL_EINVAL, "--explain prints a table: leave --json out")
                         : DL_OK;
     for (; *files != NULL && rc == DL_OK; files++) {
-        rc = sim_past_run_is_there(*files) ? sim_question_read_run(question, *files, err)
-                                           : sim_question_read(question, *files, err);
+        const char *run = dl_run_folder(*files, arguments->run);
+        rc = sim_past_run_is_there(run) ? sim_question_read_run(question, run, err)
+                                        : sim_question_read(question, *files, err);
     }
     if (rc == DL_OK && arguments->share) {
         bool has_more = arguments->json || arguments->explain || arguments->html != NULL || arguments->capacity != NULL;
@@ -151,9 +154,10 @@ int main(int argc, char **argv)
     }
     struct dl_err err;
     enum dl_rc rc = DL_OK;
-    if (arguments.files.count == 1 && !arguments.is_plan && sim_past_run_is_there(arguments.files.items[0])) {
+    const char *run = arguments.files.count == 1 ? dl_run_folder(arguments.files.items[0], arguments.run) : NULL;
+    if (run != NULL && !arguments.is_plan && sim_past_run_is_there(run)) {
         uint64_t seed = (uint64_t)sim_question_value(&arguments.question, 0, SIM_SEED);
-        rc = sim_compare_run(arguments.files.items[0], seed, arguments.json, &err);
+        rc = sim_compare_run(run, seed, arguments.json, &err);
     } else {
         rc = answer(&arguments, arguments.files.items, &err);
     }

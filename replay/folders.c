@@ -4,6 +4,8 @@
 #include <stdio.h>
 #include <unistd.h>
 
+#include "common/os/run_name.h"
+
 static bool holds_tape(const char *folder)
 {
     char path[SIM_PATH_MAX + 16];
@@ -16,13 +18,15 @@ enum dl_rc sim_folders_find(char *const *arguments, uint32_t count, struct sim_f
     out->count = 0;
     for (uint32_t i = 0; i < count && out->count < DL_SPEC_SHARDS_MAX; i++) {
         uint32_t before = out->count;
-        if (snprintf(out->paths[before], SIM_PATH_MAX, "%s", arguments[i]) >= SIM_PATH_MAX - 64) {
+        char path[PATH_MAX];
+        const char *folder = dl_run_folder(arguments[i], path);
+        if (snprintf(out->paths[before], SIM_PATH_MAX, "%s", folder) >= SIM_PATH_MAX - 64) {
             return dl_err_set(err, DL_EINVAL, "the path %.100s... is too long", arguments[i]);
         }
         out->count += holds_tape(out->paths[before]) ? 1 : 0;
         bool more = out->count == before;
         for (uint32_t s = 0; more && out->count < DL_SPEC_SHARDS_MAX; s++) {
-            snprintf(out->paths[out->count], SIM_PATH_MAX, "%.*s/state/shard-%u", SIM_PATH_MAX - 64, arguments[i], s);
+            snprintf(out->paths[out->count], SIM_PATH_MAX, "%.*s/state/shard-%u", SIM_PATH_MAX - 64, folder, s);
             more = holds_tape(out->paths[out->count]);
             out->count += more ? 1 : 0;
         }

@@ -9,6 +9,7 @@
 #include <sys/signalfd.h>
 
 #include "common/mem.h"
+#include "common/os/run_name.h"
 #include "common/os/stop_signals.h"
 #include "common/text/json.h"
 #include "operator/chaos/chaos_report.h"
@@ -36,7 +37,7 @@ static bool make_plan(const char *mtbi, const char *duration, const char *seed, 
                       char out[OP_CHAOS_TEXT_MAX])
 {
     char folder[PATH_MAX] = "";
-    if (beside != NULL && realpath(beside, folder) == NULL) {
+    if (beside != NULL && realpath(dl_run_folder(beside, (char[PATH_MAX]){0}), folder) == NULL) {
         op_cli_usage("chaos", "--beside %s: %s", beside, strerror(errno));
         return false;
     }

@@ -1,19 +1,20 @@
-/* diloco rollback: takes a job in a cluster back to a checkpoint. Runs on this machine have `diloco run --resume`. */
+/* diloco rollback: takes a local run or a job in a cluster back to a checkpoint. */
 #include <stdio.h>
 #include <string.h>
 
 #include "common/clock.h"
+#include "common/mem.h"
 #include "common/text/quote.h"
 #include "operator/cli/options.h"
-#include "operator/client/checkpoints.h"
 #include "operator/client/rollback.h"
+#include "operator/run/exporter.h"
 
 static const char rollback_help[] =
-    "usage: diloco rollback ddj/JOB [--checkpoint ID | --list]\n"
+    "usage: diloco rollback RUN|ddj/JOB [--checkpoint ID | --list]\n"
     "\n"
     "Suspend a job in a cluster, roll it back to a checkpoint, and resume it. If the command is interrupted, run\n"
     "it again. You need permission to patch the job, to get its StatefulSet and pods/log, and to get, create and\n"
-    "delete pods. For a local run, use: diloco run --resume RUN --checkpoint ID";
+    "delete pods. A local run must be stopped first, and stays stopped.";
 
 /* Says what a failure has left behind, and what to type next. */
 static void advise(const char *job, const struct op_cluster_place *place, const struct op_rollback *rollback)
@@ -28,6 +29,18 @@ static void advise(const char *job, const struct op_cluster_place *place, const 
         op_cluster_place_print(place, stderr);
         fprintf(stderr, " --type=merge -p %s\n", DL_SHELL_WORD(OP_ROLLBACK_RESUME));
     }
+}
+
+static enum dl_rc roll_back_run(const struct op_rundir *dir, const char *checkpoint, struct dl_err *err)
+{
+    DL_AUTO_FD int lock = -1;
+    char to[OP_CHECKPOINT_BYTES_MAX];
+    enum dl_rc rc = op_rundir_lock(dir, &lock, err);
+    rc = rc == DL_OK ? op_export_roll_back(dir, checkpoint, to, err) : rc;
+    if (rc == DL_OK) {
+        printf("resume with: diloco run --resume %s\n", DL_SHELL_WORD(dir->path));
+    }
+    return rc;
 }
 
 int op_cmd_rollback(int argc, char **argv)
@@ -49,7 +62,7 @@ int op_cmd_rollback(int argc, char **argv)
                                      .place = &place,
                                      .operands_min = 1,
                                      .operands_max = 1,
-                                     .usage = "name a job in a cluster, ddj/JOB, and --checkpoint ID or --list"};
+                                     .usage = "name a run or a job, and --checkpoint ID or --list"};
     struct op_parsed parsed;
     if (!op_cli_parse(&syntax, argc, argv, &parsed)) {
         return parsed.code;
@@ -58,25 +71,20 @@ int op_cmd_rollback(int argc, char **argv)
         return op_cli_usage("rollback", "%s", syntax.usage);
     }
     struct dl_err err = {.text = ""};
-    const char *job = op_target_job_name(parsed.first, &place);
-    if (job == NULL) {
-        return op_cli_usage("rollback",
-                            "%s is no job in a cluster (ddj/JOB); for a run on this machine: diloco run "
-                            "--resume %s --checkpoint good",
-                            parsed.first, DL_SHELL_WORD(parsed.first));
-    }
-    struct op_cluster *cluster = NULL;
+    OP_AUTO_TARGET target = {0};
     struct op_rollback rollback = {.checkpoint = checkpoint != NULL ? checkpoint : "good",
                                    .wait_ns = OP_ROLLBACK_WAIT_NS};
-    enum dl_rc rc = op_cluster_open_at(&place, job, &cluster, &err);
-    if (rc == DL_OK) {
-        rc = is_list ? op_cluster_checkpoints_print(cluster, &err) : op_rollback_run(cluster, &rollback, &err);
+    enum dl_rc rc = op_target_open(parsed.first, &place, &target, &err);
+    if (rc == DL_OK && is_list) {
+        rc = target.ops->print_checkpoints(&target, &parsed.code, &err);
+    } else if (rc == DL_OK) {
+        rc = target.ops->is_local ? roll_back_run(&target.dir, rollback.checkpoint, &err)
+                                  : op_rollback_run(target.cluster, &rollback, &err);
     }
-    op_cluster_close(cluster);
     if (rc == DL_OK) {
-        return DL_EXIT_OK;
+        return parsed.code;
     }
     int code = op_cli_fail("rollback", &err);
-    advise(job, &place, &rollback);
+    advise(target.name, &place, &rollback);
     return code;
 }

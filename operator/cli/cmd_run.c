@@ -6,6 +6,7 @@
 #include "common/log.h"
 #include "common/mem.h"
 #include "common/os/file.h"
+#include "common/os/run_name.h"
 #include "common/spec/recorded.h"
 #include "operator/cli/options.h"
 #include "operator/local/supervisor.h"
@@ -25,6 +26,7 @@ struct arguments {
     const char *evaluator;
     struct op_sizes ranks; /* --nproc; all 0: not given. */
     struct op_run_options run;
+    char resumed[PATH_MAX];
 };
 
 /* What belongs to one kind of trainer only. */
@@ -112,6 +114,7 @@ static int parse(int argc, char **argv, struct arguments *out)
         return op_cli_usage("run", "which job? Name a manifest, e.g. crds/samples/demo.yaml");
     }
     out->job = parsed.first != NULL ? parsed.first : out->job;
+    out->run.resume = out->run.resume != NULL ? dl_run_folder(out->run.resume, out->resumed) : NULL;
     return check_trainer_options(out);
 }
 

@@ -56,7 +56,7 @@ static const char help[] =
     "  diloco stop RUN|ddj/JOB               stop a run gracefully and export its weights\n"
     "  diloco generate [RUN] [options]       generate text with the trained model\n"
     "  diloco checkpoint [RUN|ddj/JOB]       create, list or remove checkpoints\n"
-    "  diloco rollback ddj/JOB [options]     roll a job in a cluster back to a checkpoint\n"
+    "  diloco rollback RUN|ddj/JOB [options] roll back to a checkpoint\n"
     "  diloco export [RUN|ddj/JOB] --out DIR export the weights as safetensors\n"
     "  diloco replay [RUN] [options]         replay a run of the built-in trainer and compare it bit for bit\n"
     "  diloco sim --chips N --mtbi TIME      simulate the cost of failures and suggest a number of learners\n"

@@ -96,11 +96,11 @@ enum dl_rc op_export_roll_back(const struct op_rundir *dir, const char *wanted, 
         unlink(path); /* Done, or nothing was begun. */
     }
     if (code != DL_EXIT_OK) {
-        return code < 0
-                   ? err->rc
-                   : dl_err_set(err, code == DL_EXIT_USAGE ? DL_EINVAL : DL_EIO,
-                                "resume at checkpoint %s: see above; `diloco checkpoint %s --list` says what there is",
-                                name, DL_SHELL_WORD(dir->path));
+        return code < 0 ? err->rc
+                        : dl_err_set(
+                              err, code == DL_EXIT_USAGE ? DL_EINVAL : DL_EIO,
+                              "roll back to checkpoint %s: see above; `diloco checkpoint %s --list` says what there is",
+                              name, DL_SHELL_WORD(dir->path));
     }
     memcpy(to, name, strlen(name) + 1);
     return DL_OK;

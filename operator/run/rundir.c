@@ -17,8 +17,10 @@
 #include "common/mem.h"
 #include "common/os/file.h"
 #include "common/os/folder.h"
+#include "common/os/run_name.h"
 #include "common/tape_history.h"
 #include "common/text/quantity.h"
+#include "common/text/quote.h"
 
 #define EVALUATIONS_BYTES_MAX (64u << 20)
 
@@ -188,7 +190,8 @@ enum dl_rc op_rundir_lock(const struct op_rundir *dir, int *fd, struct dl_err *e
     }
     int number = errno;
     return number == EWOULDBLOCK
-               ? dl_err_set(err, DL_EEXISTS, "the run in %s is under way: stop it first (`diloco stop`)", dir->path)
+               ? dl_err_set(err, DL_EEXISTS, "the run in %s is under way: stop it first (`diloco stop %s`)", dir->path,
+                            DL_SHELL_WORD(dir->path))
                : dl_err_errno(err, dl_file_rc(number), number, "lock the run folder %s", dir->path);
 }
 
@@ -197,13 +200,11 @@ static int is_visible(const struct dirent *entry)
     return entry->d_name[0] != '.';
 }
 
-/* A bare name that is no folder here may be one in ./runs. Otherwise the error lists those. */
+/* The error lists the folders in ./runs. */
 static enum dl_rc resolve_name(const char *name, struct op_rundir *out, struct dl_err *err)
 {
-    char path[OP_PATH_MAX], names[DL_ERR_TEXT_MAX / 2] = "";
-    snprintf(path, sizeof path, "runs/%s", name);
-    bool is_bare = name[0] != 0 && strchr(name, '/') == NULL && access(name, F_OK) != 0;
-    enum dl_rc rc = resolve(is_bare && access(path, F_OK) == 0 ? path : name, out, err);
+    char path[PATH_MAX], names[DL_ERR_TEXT_MAX / 2] = "";
+    enum dl_rc rc = resolve(dl_run_folder(name, path), out, err);
     struct dirent **entries = NULL;
     int count = rc == DL_ENOTFOUND ? scandir("runs", &entries, is_visible, versionsort) : 0;
     for (int i = count; i-- > 0;) {

@@ -3,6 +3,7 @@
 Its namespace is an ordinary team's, with a LimitRange and one claim for data and results."""
 
 import contextlib
+import itertools
 import json
 import os
 import pathlib
@@ -60,6 +61,8 @@ COMMANDS = {
     "chaos --yes": (set(), "", PHASES - OVER),
     **dict.fromkeys(["kill learner 0", "generate", "replay", "run"], (set(), "", set())),
 }
+KINDS = ("ddj", "decoupleddilocojob", "decoupleddilocojobs", "decoupleddilocojob.diloco.dev")
+NAMES = itertools.cycle(f"{kind}/{JOB}" for kind in KINDS)  # The commands take turns with the ways to name a job.
 OTHERS = {"submit", "dashboard", "check", "selftest", "sim", "join", "version"}  # The last five take no job.
 
 
@@ -85,7 +88,7 @@ class Owner:
 
     def call(self, line):
         command, *arguments = line.split()
-        with self.started(command, f"--resume={JOB}" if command == "submit" else f"ddj/{JOB}", *arguments) as process:
+        with self.started(command, f"--resume={JOB}" if command == "submit" else next(NAMES), *arguments) as process:
             return process.wait(stretched(180)), process.said()
 
     def expect(self, line, code, text):

@@ -17,7 +17,7 @@ REFUSED = (
     ("diloco chaos somewhere --kubeconfig file", "--kubeconfig is for a job in a cluster"),
     ("diloco dashboard somewhere -n team", "--namespace is for a job in a cluster"),
     ("diloco status somewhere --token-file file", "--token-file is for the address of a syncer"),
-    ("diloco rollback runs/first-1", "diloco run --resume runs/first-1 --checkpoint good"),
+    ("diloco rollback somewhere -n team", "--namespace is for a job in a cluster"),
     # One thing at a time.
     ("diloco rollback ddj/first --list --checkpoint good", "--checkpoint ID or --list"),
     ("diloco checkpoint somewhere --name good --list", "--name, --list or --remove"),
