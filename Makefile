@@ -5,7 +5,7 @@
 #   make demo-pytorch      train a PyTorch script (PYTHON=a Python with torch)
 #   make demo-jax          train a Flax script, in an environment from PyPI
 #   make demo-sites        train from three sites with different links, one behind NAT (root)
-#   make demo-cluster      start a local Kubernetes cluster with the chart and a job, and leave it running (root)
+#   make demo-cluster      start a local Kubernetes cluster with a job that scavenges and is preempted (root)
 #
 # Build
 #   make                   programs and library, in build/<variant>
@@ -288,14 +288,14 @@ JOB ?= crds/samples/demo.yaml
 DEMO_CHAOS := kill@35%:2,join@55%
 demo:
 	@tests/deps.sh build demo
-	@$(MAKE) --no-print-directory -j$$(nproc) programs
+	+@release/build_briefly.sh programs
 	@mkdir -p build/results
 	$(BUILD)/bin/diloco run $(JOB) --chaos $(DEMO_CHAOS) --results build/results/demo.json --sample "The word "
 
 # Debian's PyTorch is installed unless PYTHON names a Python with another one.
 demo-pytorch:
 	@tests/deps.sh build demo $(if $(PYTHON),,pytorch)
-	@$(MAKE) --no-print-directory -j$$(nproc) programs library
+	+@release/build_briefly.sh programs library
 	@mkdir -p build/results
 	PYTHONPATH=worker/python $(BUILD)/bin/diloco run docs/examples/train.yaml --chaos $(DEMO_CHAOS) --results build/results/demo-pytorch.json \
 	  --evaluator "$(or $(PYTHON),/usr/bin/python3) docs/examples/evaluate.py" -- $(or $(PYTHON),/usr/bin/python3) docs/examples/train.py
@@ -303,7 +303,7 @@ demo-pytorch:
 # The learners share their compiled programs, and XLA's older code generator takes a fraction of the time.
 demo-jax:
 	@tests/deps.sh build demo wheel
-	@$(MAKE) --no-print-directory -j$$(nproc) programs library
+	+@release/build_briefly.sh programs library
 	@mkdir -p build/results
 	python=$$(tests/jax.sh) && JAX_PLATFORMS=cpu JAX_COMPILATION_CACHE_DIR=$(CURDIR)/build/jax-cache \
 	  XLA_FLAGS=--xla_cpu_use_fusion_emitters=false \
@@ -313,7 +313,7 @@ demo-jax:
 
 demo-sites:
 	@tests/deps.sh build demo sites
-	@$(MAKE) --no-print-directory -j$$(nproc) programs
+	+@release/build_briefly.sh programs
 	/usr/bin/python3 tests/bench/bench_sites.py --build $(BUILD)
 
 # Under the thread sanitizer: the programs that have threads.
@@ -483,7 +483,7 @@ soak-cluster:
 
 demo-cluster:
 	@tests/deps.sh build demo cluster
-	@$(MAKE) --no-print-directory -j$$(nproc) images
+	+@release/build_briefly.sh images
 	@tests/cluster/demo.py --build $(BUILD)
 
 docs: programs

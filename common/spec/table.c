@@ -83,7 +83,8 @@ const struct dl_field dl_spec_fields[] = {
     ENUM("training.unit", training.unit, dl_unit_names, "tokens", FROZEN | DL_FIELD_ADDED,
          "What tokenBudget and the job's progress count. samples: items such as images; needs a custom trainer."),
     ENUM("training.stage", training.stage, stages, "auto", DL_FIELD_ADDED,
-         "The default outer step orthogonalizes only in pretraining. auto: decided once, from the weights."),
+         "The default outer step orthogonalizes only in pretraining. auto: inferred from the initial weights, and from "
+         "how far they move."),
     U64("training.roundBudget", training.round_budget, "0", 0, 0,
         "Rounds that a syncer merges before the job ends; 0: no limit."),
     U64("training.seed", training.seed, "1", 0, FROZEN, "Random seed for the initial weights and the data order."),
@@ -186,7 +187,7 @@ const struct dl_field dl_spec_fields[] = {
         "Training steps that an exchange may take before its result is due. Omitted: 2 plus the measured delay."),
     I64("sync.warmup.steps", sync.warmup.steps, "-1", DL_WARMUP_BY_LENGTH, 1 << 24, FROZEN,
         "Steps of sync warm-up; -1: 3/8 of the steps that tokenBudget gives each "
-        "learner when the job starts, at most 1000; 0: none."),
+        "learner when the job starts, at most 1000; 0: none. The status also counts the stages that follow them."),
     U32("sync.warmup.interval", sync.warmup.interval, "1", 1, 1 << 20, FROZEN,
         "Steps between full-model syncs during warm-up. Afterwards it doubles up to three times while below "
         "sync.interval, each stage lasting 2/9 of sync.warmup.steps."),
@@ -269,8 +270,8 @@ const struct dl_field dl_spec_fields[] = {
      "Lets a syncer start with an empty volume after its state was lost. Training continues from the weights of "
      "running learners, or from scratch if there are none."},
     ENUM("syncer.failover", syncer.failover, failovers, "Auto", DL_FIELD_ADDED,
-         "Whether the operator replaces a syncer whose node is lost with one on a new volume. Auto: only in jobs "
-         "created with version 0.2.0 or later."),
+         "Whether the operator replaces a syncer whose node is lost with one on a new volume. Auto: it does, except in "
+         "the early jobs that the compatibility page names."),
     F64("syncer.checkpointSeconds", syncer.checkpoint_seconds, "3600", 0, 1e6, PLAIN,
         "Maximum seconds between automatic checkpoints; the first ones are a minute apart. Twelve are kept; 0: "
         "disabled."),
@@ -304,7 +305,7 @@ const struct dl_field dl_spec_fields[] = {
          "Secret whose keys become environment variables for rclone, such as AWS_ACCESS_KEY_ID; empty: the pod's "
          "workload identity. Local runs use their own environment."),
     U32("bucket.keep", bucket.keep, "5", 1, 1000, DL_FIELD_ADDED,
-        "Complete checkpoints kept in the bucket. If it is 5 to 11, a long run adds older ones, up to 12 in all."),
+        "Complete checkpoints kept in the bucket. With 5 or more, a long run also keeps older ones until it has 12."),
 
     {"evaluator.command", DL_FIELD_PATHS, AT(evaluator.command), 0, NULL, NULL, 0, DL_SPEC_PATHS_MAX,
      DL_FIELD_ADDED | DL_FIELD_COMMAND,
@@ -321,8 +322,8 @@ const struct dl_field dl_spec_fields[] = {
         "Desired number of learners. Omitted: the sum over the pools, or 1."),
     ENUM("learners.updateStrategy", learners.update_strategy, updates, "Auto", DL_FIELD_ADDED,
          "How an edited template reaches running learners on Kubernetes. RollingUpdate: they are replaced a few at a "
-         "time. OnDelete: only new pods get it. Auto: RollingUpdate, but OnDelete in jobs created with version 0.3.0 "
-         "or earlier."),
+         "time. OnDelete: only new pods get it. Auto: RollingUpdate, but OnDelete in the early jobs that the "
+         "compatibility page names."),
     U32("learners.afterTrainingSeconds", learners.after_training_seconds, "600", 1, 604800, DL_FIELD_ADDED,
         "How long your scripts may keep running once the budget is used, to save, evaluate or upload. A script that "
         "takes longer is stopped and reported."),

@@ -11,6 +11,7 @@ from pathlib import Path
 import public_api
 
 ROOT = Path(__file__).resolve().parents[2]
+ERRORS = ("Error", "JobAbsent", "JobFailed", "Refused")
 
 
 def fenced(code: str, language: str = "text") -> str:
@@ -45,7 +46,7 @@ def python_page() -> Iterator[str]:
     """Yield the blocks of the Python reference."""
     yield "# Python API"
     yield "Generated from the package `diloco`. The [PyTorch guide](../pytorch.md) shows how to use it."
-    for item in public_api.python_api(ROOT):
+    for item in sorted(public_api.python_api(ROOT), key=lambda one: (one.name != "Learner", one.name in ERRORS)):
         yield f"## {item.name}"
         if "" in item.functions:
             yield from python_function(f"diloco.{item.name}", item.functions[""])
@@ -53,7 +54,7 @@ def python_page() -> Iterator[str]:
             yield f"Subclass of `{item.bases[0]}`."
         yield from paragraphs(item.doc)
         for name, function in item.functions.items():
-            if name and not name.startswith("_"):
+            if name and not name.startswith("_") and item.name != "Stream":  # Only a Learner calls its methods.
                 yield f"### {item.name}.{name}"
                 yield from python_function(name, function)
 

@@ -31,7 +31,7 @@ static void measure_drill(struct op_supervisor *s, struct op_drill *drill)
     op_pace_compare(&s->watch->pace, drill->victim, drill->from_ns, drill->event_ns, drill->until_ns, &drill->change);
     if (drill->change.learners > 0) {
         op_events_add(&s->events, s->now_ns, "note", "",
-                      "the other %u learners train on at %.0f %% of their pace before the kill (slowest: %.0f %%)",
+                      "the other learners (%u) train on at %.0f %% of their pace before the kill (slowest: %.0f %%)",
                       drill->change.learners, 100 * drill->change.ratio, 100 * drill->change.worst);
     }
 }

@@ -97,8 +97,8 @@ static void write_figures(FILE *out, const struct op_supervisor *s, const struct
     op_format_count((double)summary->estimate.parameters, parameters, sizeof parameters);
     op_format_count((double)summary->tokens, tokens, sizeof tokens);
     op_format_count(summary->tokens_per_second, rate, sizeof rate);
-    op_format_count((double)status->bytes_in, moved_in, sizeof moved_in);
-    op_format_count((double)status->bytes_out, moved_out, sizeof moved_out);
+    op_format_size((double)status->bytes_in, moved_in, sizeof moved_in);
+    op_format_size((double)status->bytes_out, moved_out, sizeof moved_out);
     fprintf(out, "| | |\n| --- | --- |\n");
     fprintf(out, "| result | %s (%s) |\n", s->outcome->record->phase, s->outcome->record->reason);
     fprintf(out, "| restarts | %llu |\n", (unsigned long long)s->outcome->record->restarts);
@@ -197,7 +197,7 @@ static void write_drills(FILE *out, const struct op_supervisor *s)
         if (drill->change.learners > 0) {
             fprintf(
                 out,
-                ": the other %u learners made %.2f steps a second in the %.1f s before and %.2f in the %.1f s after, "
+                ": the other learners (%u) made %.2f steps a second in the %.1f s before and %.2f in the %.1f s after, "
                 "**%.3f of before** (worst single learner %.3f)",
                 drill->change.learners, drill->change.before, drill->change.before_seconds, drill->change.after,
                 drill->change.after_seconds, drill->change.ratio, drill->change.worst);

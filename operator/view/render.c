@@ -21,9 +21,9 @@
 
 /* --- formats --- */
 
-void op_format_count(double value, char *out, size_t out_bytes)
+static void format_scaled(double value, const char *billion, char *out, size_t out_bytes)
 {
-    static const char *const units[] = {"", "k", "M", "G", "T", "P"};
+    const char *const units[] = {"", "k", "M", billion, "T", "P"};
     size_t unit = 0;
     if (!isfinite(value)) {
         snprintf(out, out_bytes, "-");
@@ -35,6 +35,16 @@ void op_format_count(double value, char *out, size_t out_bytes)
     }
     int decimals = unit == 0 ? 0 : (value < 9.995 ? 2 : (value < 99.95 ? 1 : 0));
     snprintf(out, out_bytes, "%.*f%s", decimals, value, units[unit]);
+}
+
+void op_format_count(double value, char *out, size_t out_bytes)
+{
+    format_scaled(value, "B", out, out_bytes);
+}
+
+void op_format_size(double value, char *out, size_t out_bytes)
+{
+    format_scaled(value, "G", out, out_bytes);
 }
 
 void op_format_seconds(double seconds, char *out, size_t out_bytes)
@@ -70,11 +80,11 @@ static double if_measured(double value)
 void op_format_site(const struct dl_site *site, struct op_site_cells *out)
 {
     op_format_count(site->is_remote ? (double)site->invited : NAN, out->invited, sizeof out->invited);
-    op_format_count(if_measured(8 * site->up_bytes_per_second), out->up, sizeof out->up);
-    op_format_count(if_measured(8 * site->down_bytes_per_second), out->down, sizeof out->down);
+    op_format_size(if_measured(8 * site->up_bytes_per_second), out->up, sizeof out->up);
+    op_format_size(if_measured(8 * site->down_bytes_per_second), out->down, sizeof out->down);
     op_format_count(if_measured(1000 * site->rtt_seconds), out->rtt, sizeof out->rtt);
-    op_format_count((double)site->bytes_in, out->sent, sizeof out->sent);
-    op_format_count((double)site->bytes_out, out->received, sizeof out->received);
+    op_format_size((double)site->bytes_in, out->sent, sizeof out->sent);
+    op_format_size((double)site->bytes_out, out->received, sizeof out->received);
     op_format_share(dl_merged_share(site->tokens_merged, site->tokens_lost), out->merged, sizeof out->merged);
 }
 
@@ -400,8 +410,10 @@ static void paint_tuning(struct painter *p)
     const struct dl_tuning_status *tuning = &p->view->status.tuning;
     if (tuning->interval > 0 && p->frame->line_count + 1 < p->options->height) {
         begin_line(p);
-        put(p, "sync interval %u, overlap %u, compression %s up, %s down", tuning->interval, tuning->overlap,
-            tuning->compression, tuning->broadcast_compression);
+        put(p, "sync interval %u, overlap %u", tuning->interval, tuning->overlap);
+        if (p->view->status.round > 0) { /* The first merge decides the codecs. */
+            put(p, ", compression %s up, %s down", tuning->compression, tuning->broadcast_compression);
+        }
         if (tuning->limit[0] != 0) {
             put(p, ", limited by %s", tuning->limit);
         }
@@ -416,7 +428,7 @@ static void paint_bucket(struct painter *p)
 {
     char bytes[32];
     if (p->view->status.bucket_bytes_per_week > 0 && p->frame->line_count + 1 < p->options->height) {
-        op_format_count((double)p->view->status.bucket_bytes_per_week, bytes, sizeof bytes);
+        op_format_size((double)p->view->status.bucket_bytes_per_week, bytes, sizeof bytes);
         begin_line(p);
         put(p, "bucket: %s bytes of uploads per week", bytes);
         end_line(p);
@@ -440,8 +452,8 @@ static bool has_links(const struct dl_job_status *status)
 static void paint_link(struct painter *p, const struct dl_network_status *network)
 {
     char up[32], down[32];
-    op_format_count(if_measured(8 * network->up_bytes_per_second), up, sizeof up);
-    op_format_count(if_measured(8 * network->down_bytes_per_second), down, sizeof down);
+    op_format_size(if_measured(8 * network->up_bytes_per_second), up, sizeof up);
+    op_format_size(if_measured(8 * network->down_bytes_per_second), down, sizeof down);
     put(p, " %9s %6s %7.0f %6s", up, down, 1000 * network->rtt_seconds, network->codec);
 }
 

@@ -34,6 +34,7 @@ void op_render_line(const struct op_view *view, char *out, size_t out_bytes);
 
 /* "12.3k", "4.5M"; "0:35", "1:02:03"; a row of `cells` characters for values (lower is less). */
 void op_format_count(double value, char *out, size_t out_bytes);
+void op_format_size(double value, char *out, size_t out_bytes);  /* For bytes and bits: G in place of B. */
 void op_format_share(double share, char *out, size_t out_bytes); /* "97 %", or "-" for NaN */
 void op_format_seconds(double seconds, char *out, size_t out_bytes);
 void op_format_spark(const struct op_view_point *points, uint32_t count, uint32_t cells, bool unicode, char *out,

@@ -122,6 +122,16 @@ def test_built_in_trainer(build: str) -> None:
         check((run.dir / "report.md").is_file(), "no report")
 
 
+def test_the_papers_recipe_trains(build: str) -> None:
+    run = Run(build, None)
+    run.command[2] = str(ROOT / "crds/samples/paper.yaml")
+    with run:
+        run.exit(300)
+        loss = json.loads((run.dir / "final/evaluations.jsonl").read_text().splitlines()[-1])["loss"]
+        print(f"validation loss {loss}")
+        check(loss < 2.4, f"a loss of {loss} is no better than counting pairs of bytes")
+
+
 def test_readme_and_pytorch_guide(build: str) -> None:
     """Both print the same loop and command, so one run covers them."""
     page, guide = "README.md", "docs/pytorch.md"
@@ -148,4 +158,4 @@ def test_readme_and_pytorch_guide(build: str) -> None:
 if __name__ == "__main__":
     os.environ["PATH"] = f"{pathlib.Path(sys.executable).parent}:{os.environ['PATH']}"
     os.environ["PYTHONPATH"] = str(ROOT / "worker/python")
-    main([test_quickstart, test_built_in_trainer, test_readme_and_pytorch_guide])
+    main([test_quickstart, test_built_in_trainer, test_readme_and_pytorch_guide, test_the_papers_recipe_trains])

@@ -9,15 +9,15 @@ from .member import Member
 
 
 class Evaluator(BaseEvaluator, Member):
-    """Receives the ensemble's parameters, and changes nothing.
+    """Loads the job's merged weights into a model, and reports their validation loss.
 
         evaluator = diloco.Evaluator(model)
         while evaluator.wait():
             evaluator.report(validation_loss(model), sequences=256)
         evaluator.close()
 
-    Arguments are a Learner's. Of several processes all call each function, and the first one's loss is reported.
-    Without DILOCO_JOB in the environment `wait` returns True once, so that the model is evaluated as it is."""
+    It takes the same arguments as Learner. Every rank must call each method, and rank 0's loss is reported.
+    Outside a job, `wait` returns True once, so that the model is evaluated as it is."""
 
     def __init__(self, model, *, group=None, masters=None, buffers=(), embeddings=None, bounds=None, extra=None):
         model = with_extra(stages.as_module(model), extra) if library.in_job() else model

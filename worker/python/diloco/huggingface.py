@@ -34,11 +34,11 @@ class TrainerCallback(transformers.TrainerCallback):
 
     Without DILOCO_JOB in the environment it does nothing. In a job
 
-    - training begins with the ensemble's parameters and ends with the job, whose length the Trainer shows
+    - training begins with the job's weights and ends with the job, whose length the Trainer shows
     - early stopping ends the job; its patience and the best checkpoint survive restarts
     - save_model and push_to_hub do nothing in a learner that has left before the job's end
-    - the Trainer's data are the job's: the ensemble trains on each item once before any comes again
-    - the Trainer's learning rate follows the ensemble's progress, so a learner that joins late has that of the others
+    - the Trainer's data are the job's: the learners train on each item once before any comes again
+    - the Trainer's learning rate follows the job's progress, so a learner that joins late has that of the others
     - W&B and MLflow get one run for the job
     - output_dir gets a folder for each learner
     - after `diloco run`, from_pretrained opens the run's folder `final`; `whole` for a model of which a part is frozen

@@ -64,7 +64,7 @@ class LateLoss:
 
 
 class Learner(BaseLearner, Member):
-    """Takes over the ensemble's parameters, and exchanges them from then on.
+    """Trains a model as one learner of a job: loads the job's weights, and exchanges updates with its syncers.
 
         learner = diloco.Learner(model, data=loader, optimizer=optimizer)  # On every process.
         for epoch in learner.epochs(10):
@@ -73,9 +73,9 @@ class Learner(BaseLearner, Member):
                 optimizer.step()
                 learner.step(tokens=batch.numel(), loss=loss)
 
-    Without DILOCO_JOB in the environment it does nothing, and `step` always says to go on. After a SIGTERM, `step`
-    pushes all work and ends the loop, so that there is time for what comes behind it. When the job refuses what this
-    learner has trained again and again, as after a NaN, `step` raises an Error, so that it is started anew.
+    Outside a job it does nothing, and `step` always returns True. After a SIGTERM, `step` pushes the unmerged work
+    and ends the loop, which leaves the script time to save. If the job keeps rejecting this learner's pushes, as
+    after a NaN, `step` raises an Error, so that the learner is restarted.
 
     Give it the model as it is trained: wrapped, resized, unfrozen, and with a checkpoint loaded if there is one. Random
     numbers (torch, random, NumPy) differ between learners from then on, also where the program sets a seed.
@@ -88,7 +88,7 @@ class Learner(BaseLearner, Member):
                    item once before any comes again. False: the script draws other batches on each learner
     optimizer      one, or several in any container. Their state comes from a running learner, a part at each of
                    its steps, or from the file that was saved when the job was stopped. They keep the script's
-                   rate, except that a fresh one ramps up, and that older jobs of merge rule 3 lower it in long runs
+                   rate, except that a fresh one ramps up
     scheduler      the learning-rate schedulers that continue where the job is, and end with its budget; default: those
                    that drive the model's parameters; False: schedulers and rates are left alone
     scaler         the gradient scalers; default: the script's GradScaler, if it has exactly one
@@ -220,9 +220,9 @@ class Learner(BaseLearner, Member):
         return EpochLength(lengths[0], self.info.sharing_learners, count, any(were_read), self._state.passes)
 
     def step(self, tokens, loss=None, *, batch=None):
-        """Call after each step of the optimiser, on every process. False: the job is over, leave the loop.
+        """Call after each optimizer step, on every rank. Returns False when the loop should end.
 
-        tokens  that this process has trained in this step; samples, if the job has training.unit: samples
+        tokens  the tokens that this rank has trained in this step; samples, if the job has training.unit: samples
         loss    this step's, a number or a tensor; None: not known
         batch   without `data`, this step's tensors, so that the job can warn of identical batches"""
         if self.in_job and self.ended is None:

@@ -32,7 +32,7 @@ def count_tokens(batch):
 class LightningCallback(pl.Callback):
     """Trainer(..., callbacks=[diloco.LightningCallback()])
 
-    Without DILOCO_JOB in the environment it does nothing. In a job training begins with the ensemble's parameters and
+    Without DILOCO_JOB in the environment it does nothing. In a job training begins with the job's weights and
     ends with the job. max_steps, max_epochs and estimated_stepping_batches are the job's, and early stopping ends it.
     Its patience and ModelCheckpoint's best checkpoint survive restarts. After `fit`, save_checkpoint does nothing in a
     learner that has left before the job's end.

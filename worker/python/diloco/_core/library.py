@@ -32,7 +32,7 @@ LEVELS = (logging.DEBUG, logging.INFO, logging.WARNING, logging.ERROR)  # By lib
 
 
 class Error(RuntimeError):
-    """What libdiloco could not do, in its words: what was attempted, on what, and what to do."""
+    """The base class of the package's errors. Its message says what has failed, and what to do."""
     code = -1  # enum diloco_result
 
 

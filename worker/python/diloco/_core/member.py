@@ -179,7 +179,7 @@ class BaseMember:
 
     @property
     def progress(self) -> float:
-        """The share of the job's tokens that the whole ensemble has trained: 0 to 1. Let learning rates follow this:
+        """The share of the job's tokens that all learners have trained: 0 to 1. Let learning rates follow this:
         then a learner that joins late has the same rate as the others. Without a job it stays 0."""
         return min(self.info.tokens_all / self.info.token_budget, 1.0) if self.info.token_budget else 0.0
 
