@@ -480,13 +480,10 @@ def wrapped(text: str, indent: str = "") -> str:
 
 def readme_results(figure: Figures, experiments: pathlib.Path) -> list[str]:
     """Return the README's bullets. Each states its conditions, and gives a range where there are several cases."""
-    def span(values: Sequence[float]) -> str:
-        return f"{100 * min(values):.0f} to {percent(max(values))}"
+    def kept(case: str) -> str:
+        rival = max(figure(f"preempt_kept_{system}_{case}") for system in ("diloco", "hsdp"))
+        return f"{percent(figure(f'preempt_kept_{case}'))} against {percent(rival)}"
 
-    def kept(system: str) -> str:
-        return span([figure(name) for case in cases if figure.has(name := f"preempt_kept_{system}{case}")])
-
-    cases = [trace + suffix for suffix in VARIANTS for trace in TRACES if figure.has(f"preempt_kept_{trace}{suffix}")]
     rows = {row["name"].removeprefix("val_loss_"): row for row in json.loads(experiments.read_text(encoding="utf-8"))}
     others = [rows[name] for name in LOSS_ROWS if name in rows and name not in HELD_OUT + NOT_AGAINST_DATA_PARALLEL]
     best, worst = (pick(others, key=lambda row: row["ratio"]) for pick in (min, max))
@@ -495,15 +492,11 @@ def readme_results(figure: Figures, experiments: pathlib.Path) -> list[str]:
         f"pretraining of 5 M parameters ends {gap(rows['5m'])} the loss of tuned data-parallel training, and a short "
         f"fine-tuning of distilgpt2 {gap(rows['full_finetune'])} it. The other tasks range from {gap(best)} to "
         f"{gap(worst)}.",
-        f"**[Preemptions](docs/results.md#what-preemptions-cost).** In {len(cases)} emulated scenarios on six spot "
-        f"machines, {kept('')} of the available work reaches the model. With torchft's DiLoCo in float32 it is "
-        f"{kept('diloco_')}, "
-        f"with its HSDP {kept('hsdp_')}, and with DDP and restarts {kept('ddp_')}. The model is small, with the "
-        "timing of 8 B parameters"
-        + ("." if figure.has("preempt_join_seconds") else ", and our learners join faster than real ones would."),
-        "**[Slow links](docs/results.md#what-bandwidth-a-job-needs).** In one run at an emulated 700 kbit/s, a model "
-        f"of 87 k parameters reached the same loss {figure('links_speedup_ddp'):.0f} times sooner than with DDP in "
-        f"bf16, and {figure('links_speedup_torchft'):.1f} times sooner than with torchft's DiLoCo in float32."]
+        "**[Preemptions](docs/results.md#what-preemptions-cost).** On six emulated spot machines in three regions, "
+        f"the share of the work that reaches the model is {kept('regions')} with the better of torchft's two modes, "
+        "which send float32 here. On one fast network, with a few machines lost at a time, it is "
+        f"{kept('trickle')}. The test trains a small model, and delays its steps and transfers as for 8 B parameters"
+        + ("." if figure.has("preempt_join_seconds") else ". Our learners join faster than real ones would.")]
 
 
 def generate(root: pathlib.Path) -> dict[str, str]:
@@ -512,7 +505,7 @@ def generate(root: pathlib.Path) -> dict[str, str]:
     simulated = failures(figure)
     sections = [preemptions(figure, simulated), loss(root / "tests/experiment/results.json"), bandwidth(figure),
                 overhead(figure)]
-    page = ["# Results", GENERATED,
+    page = ["# Measurements", GENERATED,
             "All models here are small and run on CPUs. A traffic saving of 20 means that the job sends a twentieth "
             "of the bytes of a bf16 ring all-reduce at every step, with each byte counted once. The "
             "[benchmarks](../tests/bench/README.md) have more figures, and the commit of each. They also list the "
@@ -522,7 +515,7 @@ def generate(root: pathlib.Path) -> dict[str, str]:
                  *([image(section, "results")] if section.bars else []), *section.blocks]
     page += [*scale(figure), *syncer(figure), *regions(figure), *autoscaling(figure), *frameworks(figure)]
     bullets = [wrapped(f"- {text}", "  ") for text in readme_results(figure, root / "tests/experiment/results.json")]
-    block = "\n".join(["", *bullets, "", image(sections[0], "docs/results"), "", ""])
+    block = "\n".join(["", *bullets, "", ""])
     readme, count = README_BLOCK.subn(lambda _: block, (root / "README.md").read_text(encoding="utf-8"))
     if count != 1:
         sys.exit("results: README.md lacks the marks around its results")

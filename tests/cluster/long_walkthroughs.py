@@ -88,6 +88,31 @@ def training(learners):
     return rf"learners {learners}/{learners} .* loss \d.* merged \d"
 
 
+def readme():
+    """long_submit.py runs the commands that install the operator."""
+    def status():
+        return team.get("ddj", "first").get("status", {})
+
+    def await_training(learners):
+        wait(f"{learners} learners", 300, lambda: status().get("learners", {}).get("connected") == learners)
+        step = status()["syncer"]["step"]
+        wait("further steps", 120, lambda: status()["syncer"]["step"] > step)
+
+    with current_stack.namespace("first", all_nodes=True) as team, Page("README", team) as page:
+        page.callback(kube.kubectl, "uncordon", NODES[1])
+        check((ROOT / "crds/samples/scavenging.yaml").read_text().endswith(page.blocks("yaml")[0]), "not the sample")
+        (page.folder / "first.yaml").write_text(page.blocks("yaml")[0])
+        (page.folder / "text.txt").write_text(kube.real_text(900))
+        page.run("kubectl create")
+        page.run("kubectl apply")
+        await_training(4)
+        check(re.search("Running +4 ", page.run("kubectl get")), "the job has not grown")
+        page.run("kubectl drain")
+        await_training(1)
+        check(re.search("Running +1 ", page.run("kubectl get")), "the job does not go on")
+        page.clean_up(*READERS_CLAIMS, "first-output")
+
+
 def lora():
     with with_corpus("team") as team, Page("lora", team) as page:
         shutil.copy(ROOT / "docs/examples/lora_trainer.py", page.folder)
@@ -173,4 +198,4 @@ def region():
 if __name__ == "__main__":
     check(kube.OWN_CLUSTER, "needs the test cluster on this machine, for its nodes and its PyTorch")
     with gpu_nodes(), Release("diloco", "diloco-system", **current_stack.CHART_VALUES):
-        kube.main(lora, spot, recover, region)
+        kube.main(readme, lora, spot, recover, region)

@@ -159,7 +159,7 @@ def test_a_figure_that_differs_from_the_results_is_found(build):
         check(results("--check").returncode == 0, "the results are stale: run make results")
         for page in (tree / "README.md", tree / "docs/results.md"):
             right = page.read_text()
-            page.write_text(re.sub(r"[\d.]+ times(?=\s+sooner)", "999 times", right, count=1))
+            page.write_text(re.sub(r"\d+(?= % (against|of the available))", "999", right, count=1))
             done = results("--check")
             check(done.returncode == 1 and page.name in done.stderr and page.read_text() != right, done.stderr)
             check(results().returncode == 0 and page.read_text() == right, f"{page.name} was not restored")

@@ -2,6 +2,7 @@
 """Runs the manifests, `diloco` commands and training loops of the getting-started pages as printed."""
 import ast
 import contextlib
+import functools
 import json
 import math
 import os
@@ -85,6 +86,9 @@ def test_quickstart(build: str) -> None:
     with run:
         run.exit(180)
         check(run.has_event("killed", "learner-1"), f"learner 1 was not killed: {run.events()}")
+        masked = functools.partial(re.sub, r"[\d\s]+", " ")
+        for line in printed(page, r"^\d+:\d\d  (.*)"):
+            check(masked(line) in masked(run.text()), f"the run has not printed: {line}")
         shown = subprocess.check_output([sys.executable, "-c", load_model], cwd=run.folder, text=True,
                                         timeout=stretched(120))
         check(float(shown.removeprefix("loss")) < 3, f"the page's last program prints {shown}")

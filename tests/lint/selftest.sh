@@ -99,7 +99,7 @@ for fault in 'See [x](nowhere.md).' 'See [x](#nowhere).' 'See `syncer/nowhere.c`
 done
 rm "$copy/docs/planted.md"
 expect GREEN "results without a fault" gate results
-sed -i -E 's/[0-9.]+ times/999 times/' "$copy/README.md"
+sed -i -E 's/[0-9.]+ % against/999 % against/' "$copy/README.md"
 expect RED "results: a figure in the README differs" gate results
 cp README.md "$copy/"
 expect GREEN "version without a fault" gate version

@@ -1,4 +1,4 @@
-"""Runs the `console` blocks of a page in docs/walkthroughs, and compares the output with what the page shows."""
+"""Runs the `console` blocks of a walkthrough or the README, and compares the output with what the page shows."""
 import contextlib
 import json
 import os
@@ -25,7 +25,7 @@ class Page(contextlib.ExitStack):
 
     def __init__(self, name, *namespaces):
         super().__init__()
-        self.text = (ROOT / f"docs/walkthroughs/{name}.md").read_text()
+        self.text = (ROOT / ("" if name == "README" else "docs/walkthroughs") / f"{name}.md").read_text()
         self.steps = [step.splitlines() for step in re.split(r"(?m)^\$ ", "".join(self.blocks("console")))[1:]]
         self.missing = []
         self.namespaces = namespaces
