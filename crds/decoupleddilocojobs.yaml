@@ -171,7 +171,7 @@ spec:
                     - rule: "self == oldSelf"
                       message: "fixed once the job exists; make a new job instead"
                   stage:
-                    description: "The default outer step orthogonalizes only in pretraining. auto: decided once, from the weights."
+                    description: "The default outer step orthogonalizes only in pretraining. auto: inferred from the initial weights, and from how far they move."
                     type: string
                     enum:
                     - auto
@@ -626,7 +626,7 @@ spec:
                     default: {}
                     properties:
                       steps:
-                        description: "Steps of sync warm-up; -1: 3/8 of the steps that tokenBudget gives each learner when the job starts, at most 1000; 0: none."
+                        description: "Steps of sync warm-up; -1: 3/8 of the steps that tokenBudget gives each learner when the job starts, at most 1000; 0: none. The status also counts the stages that follow them."
                         type: integer
                         format: int64
                         minimum: -1
@@ -962,7 +962,7 @@ spec:
                         type: boolean
                         default: false
                   failover:
-                    description: "Whether the operator replaces a syncer whose node is lost with one on a new volume. Auto: only in jobs created with version 0.2.0 or later."
+                    description: "Whether the operator replaces a syncer whose node is lost with one on a new volume. Auto: it does, except in the early jobs that the compatibility page names."
                     type: string
                     enum:
                     - Auto
@@ -1051,7 +1051,7 @@ spec:
                     maxLength: 255
                     default: ""
                   keep:
-                    description: "Complete checkpoints kept in the bucket. If it is 5 to 11, a long run adds older ones, up to 12 in all."
+                    description: "Complete checkpoints kept in the bucket. With 5 or more, a long run also keeps older ones until it has 12."
                     type: integer
                     format: int64
                     minimum: 1
@@ -1096,7 +1096,7 @@ spec:
                     minimum: 0
                     maximum: 1024
                   updateStrategy:
-                    description: "How an edited template reaches running learners on Kubernetes. RollingUpdate: they are replaced a few at a time. OnDelete: only new pods get it. Auto: RollingUpdate, but OnDelete in jobs created with version 0.3.0 or earlier."
+                    description: "How an edited template reaches running learners on Kubernetes. RollingUpdate: they are replaced a few at a time. OnDelete: only new pods get it. Auto: RollingUpdate, but OnDelete in the early jobs that the compatibility page names."
                     type: string
                     enum:
                     - Auto

@@ -36,7 +36,8 @@ def suggested(text, command):
 
 
 def test_each_command_takes_each_name(build):
-    run = Run(build, manifest(TEXT, **ENDLESS), [*PACED, "--dir", f"runs/{NAME}", "--listen", "127.0.0.1:0"])
+    run = Run(build, manifest(TEXT, syncer={"keepPushes": True}, **ENDLESS),
+              [*PACED, "--dir", f"runs/{NAME}", "--listen", "127.0.0.1:0"])
     run.dir = run.folder / "runs" / NAME
     (run.folder / "run").symlink_to(run.dir)
     names = [NAME, f"runs/{NAME}", f"./runs/{NAME}/", str(run.dir), "run"]

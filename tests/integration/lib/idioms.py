@@ -323,7 +323,7 @@ def in_job(build, idiom, disturbance, release=None):
         return outcome(job), [*said.read_text().splitlines(), *audit.get("warnings", {}).values()]
 
 
-def differences(found, expected, disturbance):
+def differences(found, expected, disturbance, share=SHARE):
     """Progress is counted from the steps of all learners in the order of time, not taken from the job."""
     def is_due(rate, progress):
         first, last = (round((progress + shift) * len(expected.rates)) for shift in (-SHIFT, SHIFT))
@@ -332,7 +332,7 @@ def differences(found, expected, disturbance):
 
     factor = 2 if disturbance == "doubled budget" else 1
     due = sum(is_due(rate, step / len(found.rates)) for step, rate in enumerate(found.rates))
-    faults = {f"{len(found.rates) - due} of {len(found.rates)} rates": due < SHARE * len(found.rates),
+    faults = {f"{len(found.rates) - due} of {len(found.rates)} rates": due < share * len(found.rates),
               f"{len(found.rates)} batches": not math.isclose(len(found.rates), factor * len(expected.rates),
                                                               rel_tol=0.1),
               f"means {sorted({round(mean, 2) for mean in found.means})}": set(found.means) != set(expected.means),
@@ -341,8 +341,9 @@ def differences(found, expected, disturbance):
 
 
 def agrees_under(release, build, idiom, disturbance, expected):
+    """With a margin, since rates that no package influences can fall on either side of the limit."""
     try:
-        return not differences(in_job(build, idiom, disturbance, release)[0], expected, disturbance)
+        return not differences(in_job(build, idiom, disturbance, release)[0], expected, disturbance, (1 + SHARE) / 2)
     except AssertionError as crash:
         print(f"under {release}: {crash}"[:200], flush=True)
         return False
