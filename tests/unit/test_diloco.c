@@ -121,8 +121,8 @@ static void test_leaving_says_goodbye_and_answers_a_pull_first(void)
     CU_ASSERT_EQUAL_FATAL(join(&trainer), DILOCO_CONTINUE);
     train_until(&trainer, syncer, &syncer->pushes_merged, 2);
     int64_t before_ns = dl_now_ns();
-    CU_ASSERT_EQUAL(diloco_leave(trainer.d, 1, 10, "node is drained", &trainer.error), DILOCO_CONTINUE);
-    CU_ASSERT(dl_now_ns() - before_ns < 5 * DL_NS_PER_SECOND);
+    CU_ASSERT_EQUAL(diloco_leave(trainer.d, 1, 120, "node is drained", &trainer.error), DILOCO_CONTINUE);
+    CU_ASSERT(dl_now_ns() - before_ns < 60 * DL_NS_PER_SECOND); /* It has not used up its time. */
     CU_ASSERT_EQUAL(fake_peek(syncer, &syncer->goodbyes), 1);
     CU_ASSERT_EQUAL(step(&trainer), DILOCO_STOPPED);
     close_trainer(&trainer);

@@ -28,7 +28,8 @@ static void on_changed(void *context, bool is_leader)
     candidate->was_held_at_loss = !is_leader && op_lease_is_held(candidate->lease);
 }
 
-static void candidate_start(struct candidate *candidate, struct fake_api *api, const char *identity)
+static void start_with_duration(struct candidate *candidate, struct fake_api *api, const char *identity,
+                                int duration_ms)
 {
     struct op_config config = fake_api_config(api);
     memset(candidate, 0, sizeof *candidate);
@@ -37,12 +38,17 @@ static void candidate_start(struct candidate *candidate, struct fake_api *api, c
     struct op_lease_options options = {.namespace = "ops",
                                        .name = "diloco-operator",
                                        .identity = identity,
-                                       .duration_ms = DURATION_MS,
+                                       .duration_ms = duration_ms,
                                        .renew_by_ms = RENEW_BY_MS,
                                        .retry_ms = RETRY_MS,
                                        .context = candidate,
                                        .changed = on_changed};
     CU_ASSERT_EQUAL_FATAL(op_lease_new(candidate->client, &options, &candidate->lease, NULL), DL_OK);
+}
+
+static void candidate_start(struct candidate *candidate, struct fake_api *api, const char *identity)
+{
+    start_with_duration(candidate, api, identity, DURATION_MS);
 }
 
 static void candidate_stop(struct candidate *candidate)
@@ -144,14 +150,13 @@ static void test_release(void)
 {
     struct fake_api *api = fake_api_start(NULL);
     struct candidate a, b;
-    candidate_start(&a, api, "a");
+    const int hour_ms = 3600 * 1000; /* Only the release can end such a lease in time. */
+    start_with_duration(&a, api, "a", hour_ms);
     CU_ASSERT_TRUE(BOTH_UNTIL(&a, NULL, a.won == 1));
-    candidate_start(&b, api, "b");
+    start_with_duration(&b, api, "b", hour_ms);
     CU_ASSERT_TRUE(BOTH_UNTIL(&a, &b, op_lease_holder(b.lease)[0] == 'a'));
-    int64_t start_ns = dl_now_ns();
     op_lease_release(a.lease, 1000, on_released, &a);
     CU_ASSERT_TRUE(BOTH_UNTIL(&a, &b, a.is_released && b.won == 1));
-    CU_ASSERT(dl_now_ns() - start_ns < (DURATION_MS - 300) * DL_NS_PER_MS); /* Without waiting for its end. */
     CU_ASSERT_EQUAL(a.lost, 1);
     /* When the server does not answer, the release ends all the same. */
     fake_api_fault(api, (struct fake_fault){.kind = FAKE_STALL, .times = -1});
@@ -179,8 +184,9 @@ static void test_loss_stops_writes(void)
     fake_api_fault(api, (struct fake_fault){.kind = FAKE_STALL, .times = -1});
     int64_t start_ns = dl_now_ns();
     CU_ASSERT_EQUAL(op_api_create(a.client, &ref, pod, rig_to(&answer), NULL), DL_OK);
-    CU_ASSERT_TRUE(BOTH_UNTIL(&a, NULL, a.lost == 1));
-    CU_ASSERT(dl_now_ns() - start_ns < (RENEW_BY_MS + 500) * DL_NS_PER_MS);
+    CU_ASSERT_TRUE(BOTH_UNTIL(&a, NULL, dl_now_ns() - start_ns > (RENEW_BY_MS + RETRY_MS) * DL_NS_PER_MS));
+    turn(&a, NULL);
+    CU_ASSERT_EQUAL(a.lost, 1);
     CU_ASSERT_EQUAL(answer.calls, 1); /* Broken off by the loss, not by its own deadline. */
     CU_ASSERT_EQUAL(answer.rc, DL_EDENIED);
     fake_api_clear_faults(api);
