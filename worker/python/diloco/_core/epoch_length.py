@@ -77,7 +77,9 @@ class EpochLength:
             return self.whole if self.is_fixed else self.planned
         if not loop.is_open:
             return loop.drawn
-        return max(self._value, loop.drawn) if loop.limit == math.inf else int(loop.limit)
+        if loop.limit == math.inf:
+            return max(self._value, loop.drawn)
+        return max(int(loop.limit), min(self._shortest, self.planned))
 
     def shield(self, schedule: Callable[[int], float]) -> Callable[[int], float]:
         """Return a scheduler's function that keeps getting the whole length, should it ask at each call. The job

@@ -108,6 +108,12 @@ def _decays_by_position(scheduler: Any, length: int) -> bool:
     return _length_of(scheduler) > 0 or not (isinstance(scheduler, _ENDLESS) or deepspeed.only_warms_up(scheduler))
 
 
+def _has_no_end(scheduler: Any) -> bool:
+    if isinstance(scheduler, (lr_scheduler.SequentialLR, lr_scheduler.ChainedScheduler)):
+        return all(map(_has_no_end, inner_schedulers(scheduler)))
+    return isinstance(scheduler, _ENDLESS + _GEOMETRIC)
+
+
 class _Snapshot:
     """A scheduler's state and its optimizer's rates. Most schedulers derive the next rate from the present one."""
 
@@ -184,7 +190,7 @@ class Pace:
 
     @property
     def source(self) -> Source:
-        if self.follows or (self.move and not self.length and isinstance(self.scheduler, _ENDLESS + _GEOMETRIC)):
+        if self.follows or (self.move and not self.length and _has_no_end(self.scheduler)):
             return Source.JOB
         return Source.STEPS if self.move else Source.LOOP if self.counts_epochs else Source.JOB
 
