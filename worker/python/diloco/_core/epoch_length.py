@@ -133,5 +133,10 @@ class EpochLength:
         return True
 
     @property
+    def is_padded(self) -> bool:
+        """Whether the length is held at its minimum, as in a joiner's first batches."""
+        return not self.holds and self._value <= self._shortest
+
+    @property
     def _shortest(self) -> int:
         return max(min(self._share // 2, LENGTH_MIN), min(SLACK_STEPS * self._step_batches, self._share))

@@ -62,6 +62,8 @@ class RateJudge:
         length, loop = epochs.length, epochs.loop
         assert length is not None
         is_current = length.is_read and not length.is_fixed
+        if is_current and length.is_padded and not (loop and loop.is_promised):
+            return
         batches = length.reported(loop) if is_current else length.whole
         is_off = abs((loop.drawn - 1 if loop else 0) / batches - epochs.position) > SHIFT_MAX * epochs.count
         if jump is not None and abs(length.planned - length.whole) > 2 * JUMP:
