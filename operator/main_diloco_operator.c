@@ -17,7 +17,6 @@
 #include "common/sizing.h"
 #include "common/text/options.h"
 #include "common/version.h"
-#include "operator/cli/cli.h"
 #include "operator/controller/controller.h"
 #include "operator/kube/config.h"
 #include "operator/kube/lease.h"

@@ -17,7 +17,7 @@
 #include "common/sizing.h"
 #include "common/version.h"
 #include "operator/kube/serve.h"
-#include "operator/run/home.h"
+#include "operator/poller/home.h"
 #include "syncer/site/relay.h"
 
 #define TURN_MS 100

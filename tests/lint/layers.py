@@ -6,6 +6,7 @@ import re
 import sys
 
 BASE = "common/*"  # The headers directly in common/, without its subfolders.
+RUN = ("common", "operator/reconcile", "operator/poller", "cli/run_folder")
 # Folder -> what its files may include besides headers of the folder itself: folders with all below them, or single
 # headers. A file belongs to the longest folder that holds it.
 MAY = {
@@ -39,29 +40,27 @@ MAY = {
     "worker/link/net": ("common", "worker/link/core"),
     "worker/link/peers": ("common", "worker/link/core", "worker/link/net"),
     "operator": ("common", "operator", "syncer/site/relay.h"),
-    "operator/cli": ("common", "operator"),
+    "cli/commands": ("common", "operator", "cli"),
     "operator/kube": ("common",),
     "operator/reconcile": ("common",),
     "operator/render": ("common", "operator/reconcile"),
-    "operator/process": ("common",),
-    "operator/run": ("common", "operator/reconcile", "operator/render"),
-    "operator/view": ("common", "operator/reconcile", "operator/run"),
-    "operator/chaos": ("common", "operator/reconcile", "operator/run", "operator/view"),
-    "operator/local": ("common", "operator/reconcile", "operator/process", "operator/run", "operator/view",
-                       "operator/chaos", "syncer/gateway/gateway.h", "syncer/site/relay.h"),
-    "operator/client": ("common", "operator/reconcile", "operator/render", "operator/kube", "operator/run", "operator/view",
-                        "operator/chaos", "operator/controller/options.h", "syncer/artifacts/files.h",
-                        "syncer/export/fetch.h"),
-    "operator/target": ("common", "operator/kube", "operator/run", "operator/view", "operator/chaos", "operator/client"),
-    "operator/submit": ("common", "operator/reconcile", "operator/render", "operator/process", "operator/run",
-                        "operator/client", "operator/target", "operator/controller/options.h"),
+    "operator/poller": ("common", "operator/reconcile"),
+    "cli/process": ("common",),
+    "cli/run_folder": (*RUN, "operator/render"),
+    "cli/view": RUN,
+    "cli/chaos": (*RUN, "cli/view"),
+    "cli/supervisor": (*RUN, "cli/process", "cli/view", "cli/chaos", "syncer/gateway/gateway.h", "syncer/site/relay.h"),
+    "cli/cluster": (*RUN, "operator/render", "operator/kube", "cli/view", "cli/chaos", "operator/controller/options.h",
+                    "syncer/artifacts/files.h", "syncer/export/fetch.h"),
+    "cli/backend": ("common", "operator/kube", "operator/poller", "cli/run_folder", "cli/view", "cli/chaos", "cli/cluster"),
+    "cli/submit": (*RUN, "operator/render", "cli/process", "cli/cluster", "cli/backend", "operator/controller/options.h"),
     "operator/controller": ("common", "operator/reconcile", "operator/render", "operator/kube"),
     "sim": ("common", "syncer/core", "syncer/failover/election.h", "syncer/merge/sum.h", "syncer/site/core",
             "worker/link/core"),
     "replay": ("common", "syncer/core", "syncer/merge", "syncer/store", "worker/link/core", "worker/train", "worker/data",
                "worker/model"),
     "forecast": ("common", "sim/plan", "sim/faults.h"),
-    "tests": ("common", "syncer", "worker", "operator", "sim", "replay", "forecast"),
+    "tests": ("common", "syncer", "worker", "operator", "cli", "sim", "replay", "forecast"),
     "docs": ("worker/link/diloco.h",),
 }
 # Folder -> its modules from the bottom up. A module may include only those before it. syncer/README.md explains them.
@@ -81,20 +80,20 @@ ORDER = {
         "workers", "agents", "spares", "start", "assign", "ends", "pods", "syncers", "export",
         "saved", "status", "unchanged", "intake", "reconcile", "controller",
     ],
-    "operator/local": [
+    "cli/supervisor": [
         "options", "context", "demand", "outcome", "endpoints", "listen", "relay", "ranks", "launch", "children",
         "faults", "watch", "disturb", "guest", "signals", "display", "commands", "report", "finish", "supervisor",
     ],
-    "operator/client": [
+    "cli/cluster": [
         "job_object", "cluster", "download", "checkpoints", "rollback", "chaos",
         "pod_log", "saved_logs", "stored_logs", "job_folder", "logs", "follow",
     ],
-    "operator/target": ["target", "checkpoints", "run", "job", "inviter", "dashboard"],
-    "operator/submit": [
+    "cli/backend": ["target", "checkpoints", "run", "job", "inviter", "dashboard"],
+    "cli/submit": [
         "credentials", "listing", "archive", "difference", "yaml_tree", "manifests", "resume", "guest",
         "cluster", "readiness", "code", "join", "start", "change",
     ],
-    "operator/cli": ["cli", "options", "check_sizes", "cmd", "main"],
+    "cli/commands": ["cli", "options", "check_sizes", "cmd", "main"],
     "worker/link/core": [
         "link", "offer", "hang", "product", "orthogonal",
         "state", "notes", "conn", "job", "ending", "waits", "tape", "failover", "flush",
@@ -135,7 +134,7 @@ WRITERS = {
     "mirrors": ("quantize",), "replication": ("replicate",), "takeover": ("takeover", "shell"),
 }
 # Folder -> the variable whose member MODULE only the module of that name may write.
-OWNED_THROUGH = {"operator/controller": "job", "operator/local": "s"}
+OWNED_THROUGH = {"operator/controller": "job", "cli/supervisor": "s"}
 # The same for wk_link, whose initial values life.c sets.
 LINK_WRITERS = {
     **dict.fromkeys(("fragments", "pushes"), ("fragment", "missed", "adaptive", "deferred", "push", "update")),

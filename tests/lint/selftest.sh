@@ -150,8 +150,8 @@ printf '#include <stdio.h>\nlink->boundary.step++;\n' > "$copy/link/worker/link/
 expect GREEN "layers: a link module writes its own state" "$here/layers.py" "$copy/link"
 cp "$copy/link/worker/link/core/"{step,send}.c
 expect RED "layers: a link module writes the state of another" "$here/layers.py" "$copy/link"
-mkdir -p "$copy/owned/operator/local"
-printf '#include <stdio.h>\ns->demand->replicas = 0;\n' > "$copy/owned/operator/local/watch.c"
+mkdir -p "$copy/owned/cli/supervisor"
+printf '#include <stdio.h>\ns->demand->replicas = 0;\n' > "$copy/owned/cli/supervisor/watch.c"
 expect RED "layers: a module of the supervisor writes the state of another" "$here/layers.py" "$copy/owned"
 mkdir -p "$copy/planner/operator/reconcile"
 cp operator/reconcile/plan_state.h "$copy/planner/operator/reconcile"

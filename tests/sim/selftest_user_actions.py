@@ -17,7 +17,7 @@ from user_actions import DEFAULT_SEEDS
 
 ROOT = Path(__file__).resolve().parents[2]
 PROGRAMS = {
-    "diloco": "operator/cli/main_diloco",
+    "diloco": "cli/commands/main_diloco",
     "diloco-syncer": "syncer/main_diloco_syncer",
     "diloco-export": "syncer/export/main_diloco_export",
     "diloco-worker": "worker/main_diloco_worker",

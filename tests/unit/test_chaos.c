@@ -2,9 +2,9 @@
 #include <math.h>
 #include <stdlib.h>
 
+#include "cli/chaos/chaos_report.h"
+#include "cli/view/evaluations.h"
 #include "common/mem.h"
-#include "operator/chaos/chaos_report.h"
-#include "operator/view/evaluations.h"
 #include "tests/unit/unit.h"
 
 #define S INT64_C(1000000000)

@@ -5,9 +5,9 @@
 #include <string.h>
 #include <sys/signalfd.h>
 
+#include "cli/cluster/chaos.h"
+#include "cli/cluster/cluster.h"
 #include "common/clock.h"
-#include "operator/client/chaos.h"
-#include "operator/client/cluster.h"
 #include "tests/unit/fake_api.h"
 #include "tests/unit/unit.h"
 

@@ -1,7 +1,7 @@
 /* Tests port forwarding, and requests to a job's pods where the API server's proxy cannot reach them. */
 #include <string.h>
 
-#include "operator/client/cluster.h"
+#include "cli/cluster/cluster.h"
 #include "operator/kube/forward.h"
 #include "tests/unit/fake_api.h"
 #include "tests/unit/fake_tls.h"

@@ -1,12 +1,12 @@
 /* Tests that the table of limits in the manual has the values of the code, and no others. */
 #include <string.h>
 
+#include "cli/submit/listing.h"
 #include "common/auth/grants.h"
 #include "common/checkpoint_space.h"
 #include "common/mem.h"
 #include "common/os/file.h"
 #include "common/tensor/layout.h"
-#include "operator/submit/listing.h"
 #include "tests/unit/unit.h"
 #include "worker/data/file_list.h"
 #include "worker/link/peers/manifest.h"

@@ -10,17 +10,17 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "cli/process/process.h"
+#include "cli/run_folder/checkpoints.h"
+#include "cli/run_folder/control.h"
+#include "cli/run_folder/estimate.h"
+#include "cli/run_folder/last_words.h"
+#include "cli/run_folder/rundir.h"
+#include "cli/view/pace.h"
+#include "cli/view/render.h"
+#include "cli/view/stages.h"
+#include "cli/view/view.h"
 #include "common/os/file.h"
-#include "operator/process/process.h"
-#include "operator/run/checkpoints.h"
-#include "operator/run/control.h"
-#include "operator/run/estimate.h"
-#include "operator/run/last_words.h"
-#include "operator/run/rundir.h"
-#include "operator/view/pace.h"
-#include "operator/view/render.h"
-#include "operator/view/stages.h"
-#include "operator/view/view.h"
 #include "tests/unit/unit.h"
 
 #define S INT64_C(1000000000)

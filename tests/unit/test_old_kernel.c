@@ -6,10 +6,10 @@
 #include <sys/resource.h>
 #include <sys/wait.h>
 
+#include "cli/process/sockets.h"
 #include "common/clock.h"
 #include "common/mem.h"
 #include "common/os/compat.h"
-#include "operator/process/sockets.h"
 #include "syncer/gateway/window.h"
 #include "tests/unit/old_kernel.h"
 #include "tests/unit/unit.h"

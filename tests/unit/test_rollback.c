@@ -4,8 +4,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "cli/cluster/rollback.h"
 #include "common/clock.h"
-#include "operator/client/rollback.h"
 #include "tests/unit/fake_api.h"
 #include "tests/unit/unit.h"
 

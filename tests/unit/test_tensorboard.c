@@ -1,11 +1,11 @@
-/* Tests files for TensorBoard (operator/view/tensorboard.h) against the bytes that its own writer makes. */
+/* Tests files for TensorBoard (cli/view/tensorboard.h) against the bytes that its own writer makes. */
 #include <math.h>
 #include <stdlib.h>
 #include <unistd.h>
 
+#include "cli/view/tensorboard.h"
 #include "common/mem.h"
 #include "common/os/file.h"
-#include "operator/view/tensorboard.h"
 #include "tests/unit/unit.h"
 
 #define WALL_NS INT64_C(1500000000)

@@ -8,11 +8,11 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "cli/process/devices.h"
+#include "cli/process/environment.h"
+#include "cli/process/strays.h"
+#include "cli/run_folder/trainer.h"
 #include "common/mem.h"
-#include "operator/process/devices.h"
-#include "operator/process/environment.h"
-#include "operator/process/strays.h"
-#include "operator/run/trainer.h"
 #include "tests/unit/unit.h"
 
 static char folder[] = "/tmp/unit-trainer-XXXXXX";

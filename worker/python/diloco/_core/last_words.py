@@ -16,7 +16,7 @@ from .library import Refused
 
 TERMINATION_LOG = "/dev/termination-log"  # Kubernetes makes it for each container, and takes at most 4 KiB.
 BYTES_MAX = 2000
-MARK = "diloco: uncaught exception: "  # As in operator/run/last_words.c.
+MARK = "diloco: uncaught exception: "  # As in cli/run_folder/last_words.c.
 EXIT_REFUSED = 3  # As in common/exit_codes.h.
 
 

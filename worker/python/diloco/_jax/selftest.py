@@ -95,7 +95,7 @@ class Rig:
 
 
 def main(arguments: list[str]) -> int:
-    """Run the test and return the exit status. The help text is in operator/cli/cmd_selftest.c."""
+    """Run the test and return the exit status. The help text is in cli/commands/cmd_selftest.c."""
     parser = argparse.ArgumentParser(prog="diloco selftest", usage="see `diloco selftest --help`", add_help=False)
     parser.add_argument("syncer")
     parser.add_argument("--jax", action="store_true")

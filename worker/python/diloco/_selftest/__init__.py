@@ -139,7 +139,7 @@ def _device_count(kind: str) -> int:
 
 
 def _parse(arguments: list[str]) -> argparse.Namespace:
-    """The help text is in operator/cli/cmd_selftest.c, so that it needs no PyTorch."""
+    """The help text is in cli/commands/cmd_selftest.c, so that it needs no PyTorch."""
     parser = argparse.ArgumentParser(prog="diloco selftest", usage="see `diloco selftest --help`", add_help=False)
     parser.add_argument("syncer", type=pathlib.Path)
     parser.add_argument("--device")

@@ -1,0 +1,90 @@
+/* Prints the results of common/sizing.h for a job as it is written, and with enough shards (see check_sizes.h). */
+#include "cli/commands/check_sizes.h"
+
+#include <math.h>
+#include <stdio.h>
+
+#include "common/sizing.h"
+#include "common/spec/rule.h"
+#include "operator/reconcile/quantity.h"
+#include "operator/render/autosize.h"
+
+#define GIB 0x1p30
+
+static void print_syncer(const char *title, const struct dl_spec *spec, uint64_t parameters, double step_seconds)
+{
+    const struct dl_sizing needs = dl_sizing_of(spec, parameters, dl_sizing_fleet(spec));
+    double results = spec->training.data.paths.count == 0 ? (double)needs.volume_results : 0;
+    double least = (double)needs.volume_request, capped = fmin(least + results, op_quantity(DL_SIZING_VOLUME_MAX));
+    printf("%-22s %.1f GiB of memory, a volume of %.1f GiB, network thread %.0f %% busy\n", title,
+           (double)needs.memory_request / GIB, fmax(least, capped) / GIB,
+           100 * dl_sizing_traffic(spec, parameters, step_seconds).shard_load);
+}
+
+static void print_split(const char *title, const char *lead, const struct dl_spec *split, const struct dl_spec *spec)
+{
+    printf("%-22s %ssyncer.shards: %u", title, lead, split->syncer.shards);
+    if (split->sync.fragments != spec->sync.fragments) {
+        printf(", sync.fragments: %u", split->sync.fragments);
+    }
+}
+
+static void print_shards(const struct dl_spec *spec, uint64_t parameters, const struct dl_shard_limits *limits)
+{
+    struct dl_spec better = *spec;
+    bool fits = dl_sizing_fits(spec, parameters, limits);
+    printf("%-22s %s for the chart's default of " DL_SIZING_MEMORY_MAX " and " DL_SIZING_VOLUME_MAX
+           " per syncer, and a load of %.0f %%\n",
+           "shards", fits ? "enough" : "too few", 100 * DL_SIZING_LOAD_MAX);
+    if (!fits && dl_sizing_choose_shards(&better, parameters, limits)) {
+        print_split("  recommended", "", &better, spec);
+        putchar('\n');
+        print_syncer("  each syncer then", &better, parameters, limits->step_seconds);
+    }
+    if (!dl_sizing_fits(&better, parameters, limits)) {
+        printf("%-22s even %d are too few: raise the chart's syncerSizing, or sync.interval for the load\n", "",
+               DL_SPEC_SHARDS_MAX);
+    }
+}
+
+void op_check_print_sizes(const struct dl_spec *spec, uint64_t parameters, double step_seconds, bool omits_shards)
+{
+    const struct op_autosize_caps caps = {.memory_bytes = op_quantity(DL_SIZING_MEMORY_MAX),
+                                          .volume_bytes = op_quantity(DL_SIZING_VOLUME_MAX)};
+    double assumed = dl_sizing_step_seconds(parameters), step = step_seconds > 0 ? step_seconds : assumed;
+    uint32_t fleet = dl_sizing_fleet(spec), shortest = dl_sync_interval_for(&spec->sync, fleet);
+    printf("%-22s %u learner%s, and steps of %.3g s%s\n", "sized for", fleet, fleet == 1 ? "" : "s", step,
+           step_seconds > 0 ? "" : " (assumed; give yours with --step)");
+    print_syncer("each syncer", spec, parameters, step);
+    print_shards(
+        spec, parameters,
+        &(struct dl_shard_limits){(uint64_t)caps.memory_bytes, (uint64_t)caps.volume_bytes, .step_seconds = step});
+    struct dl_spec chosen = *spec;
+    struct op_autosize sizing = {0};
+    op_autosize_on_spec(&sizing, spec, false);
+    if (omits_shards && op_autosize_choose(&sizing, &caps, parameters, true, &chosen, &(struct op_problem){0})) {
+        print_split("  on a cluster", "the operator chooses ", &chosen, spec);
+        printf(" by itself, for steps of %.3g s\n", assumed);
+    }
+    const struct dl_sizing needs = dl_sizing_of(spec, parameters, fleet);
+    const struct dl_traffic traffic = dl_sizing_traffic(&chosen, parameters, step);
+    printf("%-22s %.1f GiB, for weights of %.1f GiB\n", "output claim", (double)needs.output_request / GIB,
+           (double)needs.weights / GIB);
+    printf("%-22s %.1f GiB of memory for its full cache\n", "a site's relay", (double)traffic.relay_cache / GIB);
+    printf("%-22s %.3g GB up and %.3g GB down every %u steps\n", "a learner's traffic", (double)traffic.up / 1e9,
+           (double)traffic.down / 1e9, spec->sync.interval);
+    double rate = (double)(traffic.up + traffic.down) / 1e9 / (spec->sync.interval * step);
+    printf("%-22s %.3g Gbit/s in all, which takes %.1f cores for TLS\n", "", 8 * rate, traffic.learner_cores);
+    if (shortest < spec->sync.interval) {
+        printf("%-22s as often as every %u steps in one zone, while the syncers have room\n", "", shortest);
+    }
+    printf("%-22s %.1f GB an hour for each learner outside the syncers' zone; %.1f with the job spread over three\n",
+           "between zones", 3600 * rate, 3600 * rate * fleet * 2 / 3);
+    if (step_seconds > 0 && fmax(traffic.shard_load, traffic.learner_load) > DL_SIZING_LOAD_MAX) {
+        bool has_all_threads = traffic.learner_threads == DL_SIZING_LEARNER_THREADS;
+        fflush(stdout);
+        fprintf(stderr, "warning: a network thread is overloaded, so the predicted merged share may be too high: %s\n",
+                has_all_threads && traffic.learner_load > DL_SIZING_LOAD_MAX ? "raise sync.interval or the batch size"
+                                                                             : "add shards");
+    }
+}

@@ -1,0 +1,90 @@
+/* diloco rollback: takes a local run or a job in a cluster back to a checkpoint. */
+#include <stdio.h>
+#include <string.h>
+
+#include "cli/cluster/rollback.h"
+#include "cli/commands/options.h"
+#include "cli/run_folder/exporter.h"
+#include "common/clock.h"
+#include "common/mem.h"
+#include "common/text/quote.h"
+
+static const char rollback_help[] =
+    "usage: diloco rollback RUN|ddj/JOB [--checkpoint ID | --list]\n"
+    "\n"
+    "Suspend a job in a cluster, roll it back to a checkpoint, and resume it. If the command is interrupted, run\n"
+    "it again. You need permission to patch the job, to get its StatefulSet and pods/log, and to get, create and\n"
+    "delete pods. A local run must be stopped first, and stays stopped.";
+
+/* Says what a failure has left behind, and what to type next. */
+static void advise(const char *job, const struct op_cluster_place *place, const struct op_rollback *rollback)
+{
+    if (rollback->is_suspended) {
+        fprintf(stderr, "Job %s stays suspended. %s\n", job,
+                rollback->is_begun ? "Repeat the command to complete it, and do not resume the job before that."
+                                   : "Fix that and repeat the command, or resume the job as it was:");
+    }
+    if (rollback->is_suspended && !rollback->is_begun) {
+        fprintf(stderr, "  kubectl patch ddj/%s", job);
+        op_cluster_place_print(place, stderr);
+        fprintf(stderr, " --type=merge -p %s\n", DL_SHELL_WORD(OP_ROLLBACK_RESUME));
+    }
+}
+
+static enum dl_rc roll_back_run(const struct op_rundir *dir, const char *checkpoint, struct dl_err *err)
+{
+    DL_AUTO_FD int lock = -1;
+    char to[OP_CHECKPOINT_BYTES_MAX];
+    enum dl_rc rc = op_rundir_lock(dir, &lock, err);
+    rc = rc == DL_OK ? op_export_roll_back(dir, checkpoint, to, err) : rc;
+    if (rc == DL_OK) {
+        printf("resume with: diloco run --resume %s\n", DL_SHELL_WORD(dir->path));
+    }
+    return rc;
+}
+
+int op_cmd_rollback(int argc, char **argv)
+{
+    struct op_cluster_place place = {0};
+    const char *checkpoint = NULL;
+    bool is_list = false;
+    const struct dl_option options[] = {
+        {"checkpoint", "ID",
+         "id or name (default: `good`, the newest checkpoint with a low validation loss, or without evaluations the "
+         "last one after which the training loss stayed normal)",
+         .text = &checkpoint},
+        {"list", NULL, "list the checkpoints", .flag = &is_list},
+        {0},
+    };
+    const struct op_syntax syntax = {.command = "rollback",
+                                     .help = rollback_help,
+                                     .options = options,
+                                     .place = &place,
+                                     .operands_min = 1,
+                                     .operands_max = 1,
+                                     .usage = "name a run or a job, and --checkpoint ID or --list"};
+    struct op_parsed parsed;
+    if (!op_cli_parse(&syntax, argc, argv, &parsed)) {
+        return parsed.code;
+    }
+    if (is_list && checkpoint != NULL) {
+        return op_cli_usage("rollback", "%s", syntax.usage);
+    }
+    struct dl_err err = {.text = ""};
+    OP_AUTO_TARGET target = {0};
+    struct op_rollback rollback = {.checkpoint = checkpoint != NULL ? checkpoint : "good",
+                                   .wait_ns = OP_ROLLBACK_WAIT_NS};
+    enum dl_rc rc = op_target_open(parsed.first, &place, &target, &err);
+    if (rc == DL_OK && is_list) {
+        rc = target.ops->print_checkpoints(&target, &parsed.code, &err);
+    } else if (rc == DL_OK) {
+        rc = target.ops->is_local ? roll_back_run(&target.dir, rollback.checkpoint, &err)
+                                  : op_rollback_run(target.cluster, &rollback, &err);
+    }
+    if (rc == DL_OK) {
+        return parsed.code;
+    }
+    int code = op_cli_fail("rollback", &err);
+    advise(target.name, &place, &rollback);
+    return code;
+}

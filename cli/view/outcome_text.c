@@ -1,0 +1,64 @@
+/* The lines that show the record of a job's outcome (see outcome_text.h). */
+#include "cli/view/outcome_text.h"
+
+#include <inttypes.h>
+#include <string.h>
+
+#include "common/clock.h"
+#include "common/mem.h"
+#include "common/text/time_text.h"
+
+#define LOSSES_SHOWN 5u
+
+void op_outcome_print_causes(const struct op_outcome *outcome, FILE *out)
+{
+    char headline[OP_OUTCOME_LINE_MAX], time[DL_TIME_TEXT_MAX];
+    if (strstr(op_outcome_headline(outcome, headline), outcome->error) == NULL) {
+        fprintf(out, "error: %s\n", outcome->error);
+    }
+    for (const char *line = outcome->output; *line != 0; line += *line == '\n' ? 1 : 0) {
+        size_t length = strcspn(line, "\n");
+        fprintf(out, "  | %.*s\n", (int)length, line);
+        line += length;
+    }
+    if (outcome->restarts > 0) {
+        fprintf(out, "restarts: %" PRIu64 "\n", outcome->restarts);
+    }
+    for (uint32_t i = outcome->loss_count - DL_MIN(outcome->loss_count, LOSSES_SHOWN); i < outcome->loss_count; i++) {
+        const struct op_loss *loss = &outcome->losses[i];
+        fprintf(out, "lost: learner %u%s%s at %s: %s\n", loss->learner, loss->node[0] != 0 ? " on " : "", loss->node,
+                dl_time_text((int64_t)(uint32_t)loss->time * DL_NS_PER_SECOND, 0, time), loss->cause);
+    }
+}
+
+void op_outcome_print_warnings(const struct op_outcome *outcome, bool of_audit, FILE *out)
+{
+    char line[DL_WARNING_LINE_MAX];
+    if (of_audit && outcome->audit[0] != 0) {
+        fprintf(out, "audit: %s\n", outcome->audit);
+    }
+    for (uint32_t i = 0; i < outcome->warnings.count; i++) {
+        const struct dl_warning *warning = &outcome->warnings.items[i];
+        if (warning->is_audit == of_audit) {
+            fprintf(out, "warning: %s\n", dl_warning_line(warning->site, warning->text, line));
+        }
+    }
+}
+
+void op_outcome_say_warning(const struct dl_warning *warning, struct op_terminal *terminal)
+{
+    char text[DL_WARNING_LINE_MAX], line[DL_WARNING_LINE_MAX + 16];
+    snprintf(line, sizeof line, "warning: %s", dl_warning_line(warning->site, warning->text, text));
+    op_terminal_say(terminal, line);
+}
+
+void op_outcome_announce(const struct op_outcome *outcome, struct op_told *told, struct op_terminal *terminal)
+{
+    bool is_ending = (outcome->is_at_rest && strcmp(outcome->phase, op_job_phase_name(OP_JOB_SUSPENDED)) != 0) ||
+                     strcmp(outcome->phase, op_job_phase_name(OP_JOB_FINISHING)) == 0;
+    for (const struct dl_warning *warning; (warning = op_outcome_next_warning(outcome, told)) != NULL;) {
+        if (!warning->is_audit || !is_ending) {
+            op_outcome_say_warning(warning, terminal);
+        }
+    }
+}
