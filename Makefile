@@ -113,7 +113,7 @@ LLHTTP_LIBS = $(call found,llhttp-libs)
 sources = $(shell find $(1) -name '*.c' ! -name 'main_*.c' 2>/dev/null | LC_ALL=C sort)
 objects = $(patsubst %.c,$(BUILD)/obj/%.o,$(1))
 
-COMPONENTS := common syncer worker operator cli sim replay forecast
+COMPONENTS := common syncer worker operator cli sim
 $(foreach c,$(COMPONENTS),$(eval SRC_$(c) := $(call sources,$(c))))
 LIB_SRC := $(call sources,worker/link) $(SRC_common)
 

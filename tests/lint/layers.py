@@ -57,10 +57,10 @@ MAY = {
     "operator/controller": ("common", "operator/reconcile", "operator/render", "operator/kube"),
     "sim": ("common", "syncer/core", "syncer/failover/election.h", "syncer/merge/sum.h", "syncer/site/core",
             "worker/link/core"),
-    "replay": ("common", "syncer/core", "syncer/merge", "syncer/store", "worker/link/core", "worker/train", "worker/data",
+    "sim/replay": ("common", "syncer/core", "syncer/merge", "syncer/store", "worker/link/core", "worker/train", "worker/data",
                "worker/model"),
-    "forecast": ("common", "sim/plan", "sim/faults.h"),
-    "tests": ("common", "syncer", "worker", "operator", "cli", "sim", "replay", "forecast"),
+    "sim/forecast": ("common", "sim/plan", "sim/faults.h"),
+    "tests": ("common", "syncer", "worker", "operator", "cli", "sim"),
     "docs": ("worker/link/diloco.h",),
 }
 # Folder -> its modules from the bottom up. A module may include only those before it. syncer/README.md explains them.
@@ -146,7 +146,7 @@ LINK_WRITERS = {
 PURE = ("common/status", "syncer/backup/catalog.c", "syncer/core", "syncer/merge", "syncer/history", "worker/link/core",
         "syncer/artifacts/keeper.c", "syncer/failover/election.c", "syncer/failover/record.c", "syncer/site/core",
         "syncer/artifacts/names.c", "syncer/artifacts/index.c", "syncer/artifacts/rules.c", "syncer/artifacts/lead.c",
-        "operator/reconcile", "operator/render", "sim")
+        "operator/reconcile", "operator/render", "sim/*", "sim/plan")
 IMPURE = {"sys/socket.h", "sys/epoll.h", "poll.h", "fcntl.h", "unistd.h", "curl/curl.h", "libwebsockets.h", "sqlite3.h",
           "common/clock.h", "common/log.h", "signal.h", "netdb.h", "time.h"}
 

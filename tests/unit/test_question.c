@@ -2,7 +2,7 @@
 #include <math.h>
 
 #include "common/mem.h"
-#include "forecast/question.h"
+#include "sim/forecast/question.h"
 #include "tests/unit/unit.h"
 
 static const char manifest[] = "apiVersion: diloco.dev/v1alpha1\nkind: DecoupledDiLoCoJob\nmetadata: {name: trial}\n"
