@@ -110,7 +110,7 @@ LLHTTP_CFLAGS = $(call found,llhttp-cflags)
 LLHTTP_LIBS = $(call found,llhttp-libs)
 
 # A component is all sources below its folder; main_*.c are programs.
-sources = $(shell find $(1) -name '*.c' ! -name 'main_*.c' 2>/dev/null | LC_ALL=C sort)
+sources = $(shell find $(1) -name '*.c' ! -name 'main_*.c' ! -path 'worker/agent/*' 2>/dev/null | LC_ALL=C sort)
 objects = $(patsubst %.c,$(BUILD)/obj/%.o,$(1))
 
 COMPONENTS := common syncer worker operator cli sim
@@ -234,7 +234,7 @@ $(foreach p,$(PROGRAM_SRC),$(eval $(call program_rule,$(p))))
 # diloco-agent runs in users' images, so it is static and has no sanitizer. Only the images and the tests need it.
 AGENT := $(BUILD)/tools/diloco-agent
 AGENT_LINKING := -static-pie
-$(AGENT): images/agent.c images/recorder.c images/recorder.h common/agent.h common/env.h common/exit_codes.h \
+$(AGENT): worker/agent/agent.c worker/agent/recorder.c worker/agent/recorder.h common/agent.h common/env.h common/exit_codes.h \
           $(patsubst %,worker/python/diloco/_core/%.py,artifacts results_plan results_folder uploader)
 	@mkdir -p $(@D)
 	@echo "  LD   $@"

@@ -35,6 +35,7 @@ MAY = {
     "syncer/failover": ("common", "syncer/core/gap.h", "syncer/store"),
     "syncer/backup": ("common", "syncer/artifacts", "syncer/store", "syncer/export"),
     "worker": ("common", "worker/link/diloco.h", "worker/train", "worker/data", "worker/model"),
+    "worker/agent": (BASE, "worker/python/diloco/_core"),
     "worker/link": ("common",),
     "worker/link/core": ("common", "worker/link/diloco.h"),  # The header has what trainers and the core both see.
     "worker/link/net": ("common", "worker/link/core"),

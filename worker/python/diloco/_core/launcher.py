@@ -1,4 +1,4 @@
-"""Tells diloco-agent (images/agent.c) which processes train, and so get its SIGTERM first."""
+"""Tells diloco-agent (worker/agent/agent.c) which processes train, and so get its SIGTERM first."""
 
 import contextlib
 import os

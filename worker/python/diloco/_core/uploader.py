@@ -1,6 +1,6 @@
 """Stores a pod's results and the end of its output on the first syncer.
 
-diloco-agent runs this beside the script (images/recorder.c), so it also sees failed imports, segfaults, and files that
+diloco-agent runs this beside the script (worker/agent/recorder.c), so it also sees failed imports, segfaults, and files that
 are written after training. Its arguments are the pod's folder and the name of the current log. The folder has
 
     results/      the script's files

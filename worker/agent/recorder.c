@@ -2,7 +2,7 @@
  *
  * The agent has no TLS, so the upload uses the image's Python. It brings its modules along, because the image may
  * have an older package, and a failed installation needs its log too. */
-#include "images/recorder.h"
+#include "worker/agent/recorder.h"
 
 #include <errno.h>
 #include <fcntl.h>

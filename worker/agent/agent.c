@@ -35,7 +35,7 @@
 #include "common/agent.h"
 #include "common/env.h"
 #include "common/exit_codes.h"
-#include "images/recorder.h"
+#include "worker/agent/recorder.h"
 
 #define TICK_MS 100
 #define IDLE_MS_MAX 600000 /* The operator assigns or deletes an idle pod long before. */
