@@ -458,7 +458,7 @@ manifests: $(BUILD)/tools/spec
 IMAGE_PREFIX ?= localhost
 IMAGE_TAG ?= dev
 images: programs library $(AGENT)
-	@images/build_oci.py --build $(BUILD) --prefix $(IMAGE_PREFIX) --tag $(IMAGE_TAG)
+	@release/images/build_oci.py --build $(BUILD) --prefix $(IMAGE_PREFIX) --tag $(IMAGE_TAG)
 
 # The programs in the images are those of the address sanitizer's variant, unless SAN says otherwise.
 CLUSTER_SAN := $(or $(SAN),address)

@@ -13,4 +13,4 @@ if ! cmp -s "$root/release/requirements.txt" "$venv/requirements.txt"; then
     "$venv/bin/pip" install --quiet --disable-pip-version-check -r "$root/release/requirements.txt" >&2
     cp "$root/release/requirements.txt" "$venv/"
 fi
-PATH=$venv/bin:$PATH PYTHONPATH=$root/images exec python3 "$@"
+PATH=$venv/bin:$PATH PYTHONPATH=$root/release/images exec python3 "$@"

@@ -21,9 +21,9 @@ release-images: release-tools
 
 push: export PUSH_TAG = $(RELEASE_TAG)
 push:
-	@images/push.sh --check
+	@release/images/push.sh --check
 	@tests/deps.sh wheel release push
-	@images/push.sh build/push
+	@release/images/push.sh build/push
 
 # For release/hatch_build.py.
 stage-wheel: $(PROGRAMS) $(BUILD)/lib/libdiloco.so

@@ -21,7 +21,7 @@ PLACES = {  # Each pattern has to match at least once, and every match has to na
     "helm/install.yaml": r'(?:version: "|diloco-(?:operator|syncer|worker):)(\d+\.\d+\.\d+)',
     "docs/kubernetes.md": r"diloco-(?:operator|syncer|worker):(\d+\.\d+\.\d+)",
     "docs/walkthroughs/upgrade.md": r"^TAG=(\d+\.\d+\.\d+)$",
-    "images/README.md": r"diloco-worker:(\d+\.\d+\.\d+)",
+    "release/images/README.md": r"diloco-worker:(\d+\.\d+\.\d+)",
 }
 
 

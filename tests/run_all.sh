@@ -38,7 +38,7 @@ perform() {
     fi
     case $1 in
         pytorch) tests/pytorch.sh ;;
-        tools) images/rclone.sh && tests/cluster/build_tools.sh ;;
+        tools) release/images/rclone.sh && tests/cluster/build_tools.sh ;;
         build) run all ;;
         build-address) run SAN=address all ;;
         build-unit) run unit-programs ;;

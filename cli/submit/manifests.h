@@ -1,5 +1,5 @@
 /* op_manifests: the objects of a submitted job. They are the user's job, whose learners run the submitted command, and
- * immutable ConfigMaps that hold the code. In a pod, images/start.py unpacks the code and runs the command.
+ * immutable ConfigMaps that hold the code. In a pod, release/images/start.py unpacks the code and runs the command.
  *
  * Pure; any thread. */
 #ifndef OP_SUBMIT_MANIFESTS_H

@@ -94,4 +94,4 @@ nav: # reference.py generates docs/reference.
   - tests/bench/goals.md
   - docs/experiments.md
   - docs/simulator-accuracy.md
-  - images/README.md
+  - release/images/README.md

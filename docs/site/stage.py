@@ -12,7 +12,7 @@ LINK = re.compile(r"(?:\]\(|\bsrc(?:set)?=\")(?!\w+:|#)([^)\s#\"]+)")
 
 
 def stage(root, folder):
-    waiting = sorted({*root.glob("*.md"), *root.glob("docs/**/*.md"), *root.glob("tests/**/README.md"), root / "images/README.md"})
+    waiting = sorted({*root.glob("*.md"), *root.glob("docs/**/*.md"), *root.glob("tests/**/README.md"), root / "release/images/README.md"})
     known = set(waiting)
     while waiting:
         path = waiting.pop()

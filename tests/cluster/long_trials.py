@@ -43,7 +43,7 @@ while True:
 def only_a_bad_rate_halts():
     stock_image.make(IMAGE)
     package = STATE / "trials"
-    kube.run(kube.ROOT / "images/stage_package.sh", kube.ROOT / "build/release/lib/libdiloco.so", package)
+    kube.run(kube.ROOT / "release/images/stage_package.sh", kube.ROOT / "build/release/lib/libdiloco.so", package)
     with (Release.serving("trials"), Namespace("trials", text=False) as namespace,
           trainer.volume(namespace, "package", package / "python")):
         def edit(rate):

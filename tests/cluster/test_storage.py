@@ -125,7 +125,7 @@ def s3_server():
     bucket = folder / "data" / "runs"
     bucket.mkdir(parents=True)
     bucket.chmod(0o777)
-    shutil.copy(kube.run(ROOT / "images" / "rclone.sh", timeout=1800).stdout.strip(), folder)
+    shutil.copy(kube.run(ROOT / "release/images" / "rclone.sh", timeout=1800).stdout.strip(), folder)
     keys = f"--auth-key={KEYS['AWS_ACCESS_KEY_ID']},{KEYS['AWS_SECRET_ACCESS_KEY']}"
     container = {
         "name": "s3",

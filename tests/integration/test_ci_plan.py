@@ -10,7 +10,7 @@ sys.path[:0] = [str(HERE), str(HERE.parent / "ci")]
 import plan
 from lib.ensemble import check, main
 
-PRODUCT = ("cli", "common", "crds", "helm", "images", "operator", "sim", "syncer", "worker")
+PRODUCT = ("cli", "common", "crds", "helm", "operator", "release/images", "sim", "syncer", "worker")
 COMMITS = [f"commit-{number}" for number in range(40)]
 SECONDS = 600  # A cold machine has about this much left after the fixed steps.
 COST, RULES = plan.costs(), plan.rules()

@@ -71,7 +71,7 @@ def test_images_run_and_account_for_every_file(_build):
                 check({f"DILOCO_IMAGE_ARCHITECTURES={cpu}" for cpu in ("amd64", "arm64")} & set(config["Env"]), config)
             else:
                 version = run(*image_root.command(root, config, "rclone"), "version").split()[1].removesuffix("-DEV")
-                check(f"\nVERSION={version.removeprefix('v')}\n" in (ROOT / "images/rclone.sh").read_text(),
+                check(f"\nVERSION={version.removeprefix('v')}\n" in (ROOT / "release/images/rclone.sh").read_text(),
                       f"{name} has rclone {version}, and the tests another one")
             if name == "diloco-syncer":
                 check(b"ld-linux" not in (root / "usr/bin/diloco-agent").read_bytes()[:4096], "the agent is not static")

@@ -115,7 +115,7 @@ def command_in_a_pod(build, folder, job, parts):
     }
     if not (folder / "work").exists():
         subprocess.run(
-            [ROOT / "images/stage_package.sh", Path(build) / "lib/libdiloco.so", folder / "package"], check=True
+            [ROOT / "release/images/stage_package.sh", Path(build) / "lib/libdiloco.so", folder / "package"], check=True
         )
         for name in ("work", "code"):
             (folder / name).mkdir()
@@ -408,7 +408,7 @@ def test_logs_follow_a_local_learner_through_a_restart(build):
 def test_push_needs_a_registry(_build):
     for registry in ("", "https://example.com", "example.com/a b"):
         done = subprocess.run(
-            [ROOT / "images/push.sh", "--check"],
+            [ROOT / "release/images/push.sh", "--check"],
             env={**os.environ, "REGISTRY": registry},
             capture_output=True,
             text=True,
@@ -421,7 +421,7 @@ def test_a_failed_push_names_the_repositories(_build):
     with tempfile.TemporaryDirectory(prefix="diloco-test-") as folder:
         root = Project(folder, Path(folder))
         programs = {
-            "images/push.sh": (ROOT / "images/push.sh").read_text(),
+            "release/images/push.sh": (ROOT / "release/images/push.sh").read_text(),
             "release/python.sh": "#!/bin/sh\n",
             "skopeo": "#!/bin/sh\nexit 1\n",
         }
@@ -430,7 +430,7 @@ def test_a_failed_push_names_the_repositories(_build):
             (root.folder / name).chmod(0o755)
         variables = {"PATH": f"{folder}:{os.environ['PATH']}", "REGISTRY": "registry.invalid/ml"}
         done = subprocess.run(
-            [root.folder / "images/push.sh", folder], env=variables, capture_output=True, text=True, check=False
+            [root.folder / "release/images/push.sh", folder], env=variables, capture_output=True, text=True, check=False
         )
         named = [f"registry.invalid/ml/diloco-{name}" for name in ("operator", "syncer", "worker", "client")]
         check(done.returncode == 2 and f"create these first: {' '.join(named)}" in done.stderr, done.stderr)
@@ -438,7 +438,7 @@ def test_a_failed_push_names_the_repositories(_build):
         root.write({".docker/config.json": '{"credsStore": "desktop"}', "release/python.sh": "#!/bin/sh\nexit 9\n"})
         variables["HOME"] = folder
         done = subprocess.run(
-            [root.folder / "images/push.sh", folder], env=variables, capture_output=True, text=True, check=False
+            [root.folder / "release/images/push.sh", folder], env=variables, capture_output=True, text=True, check=False
         )
         check(done.returncode == 9 and "now: skopeo login registry.invalid" in done.stderr, "no hint before the build")
 

@@ -13,7 +13,7 @@ import sys
 import tokenize
 
 # The folders that are looked at.
-FOLDERS = ("cli", "common", "crds", "docs", "helm", "images", "operator", "sim", "syncer", "tests", "worker")
+FOLDERS = ("cli", "common", "crds", "docs", "helm", "operator", "release/images", "sim", "syncer", "tests", "worker")
 # Files that stay as they were once released.
 KEPT = ("tests/unit/diloco_0_1_0.h",)
 COLUMNS = 120

@@ -22,7 +22,7 @@ def folder(programs: str = "--addons") -> pathlib.Path:
 def import_program(program: pathlib.Path) -> str:
     """Give the nodes an image that has the program as /manager, and return its name."""
     archive, reference = STATE / "images" / f"{program.name}.tar", f"localhost/{program.name}:test"
-    kube.run(sys.executable, ROOT / "images" / "build_oci.py", "--single", archive, reference,
+    kube.run(sys.executable, ROOT / "release/images" / "build_oci.py", "--single", archive, reference,
              f"/manager={program}", "--", "/manager")
     nodes.import_image(archive)
     return reference

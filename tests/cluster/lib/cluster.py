@@ -111,7 +111,7 @@ def build_images(bin_dir):
     subprocess.run(["gcc", "-static", "-Os", "-s", "-o", images / "pause", HERE / "pause.c"], check=True)
     for name, reference, path, entry in (("pause", nodes.PAUSE_IMAGE, images / "pause", "/pause"),
                                          ("coredns", dns.IMAGE, bin_dir / "coredns", "/coredns")):
-        subprocess.run([sys.executable, ROOT / "images" / "build_oci.py", "--single", images / f"{name}.tar", reference,
+        subprocess.run([sys.executable, ROOT / "release/images" / "build_oci.py", "--single", images / f"{name}.tar", reference,
                         f"{entry}={path}", "--", entry], check=True, stdout=subprocess.DEVNULL)
     return [images / "pause.tar", images / "coredns.tar"]
 

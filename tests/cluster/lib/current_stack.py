@@ -9,7 +9,7 @@ from types import SimpleNamespace
 from lib import kube, nodes, trainer
 from lib.settings import ROOT, STATE
 
-sys.path.insert(0, str(ROOT / "images"))
+sys.path.insert(0, str(ROOT / "release/images"))
 import build_oci
 
 IMAGE = "localhost/pytorch:current"
@@ -38,7 +38,7 @@ def prepare(name):
     data.mkdir()
     kube.run(python, "-c", BASE_MODEL, data / "model", timeout=300)
     (data / "notes.txt").write_text(kube.real_text(200))
-    kube.run(ROOT / "images/build_oci.py", "--build", RELEASE, "--out", data, "--prefix", f"{kube.IMAGE_PREFIX}/plain",
+    kube.run(ROOT / "release/images/build_oci.py", "--build", RELEASE, "--out", data, "--prefix", f"{kube.IMAGE_PREFIX}/plain",
              "--tag", kube.IMAGE_TAG, timeout=300)
     nodes.import_image(data / "diloco-worker.tar")
     kube.run("chmod", "-R", "a+rX", data)

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 from lib import kube, nodes
 from lib.settings import NODES, ROOT, STATE
 
-sys.path.insert(0, str(ROOT / "images"))
+sys.path.insert(0, str(ROOT / "release/images"))
 import build_oci
 
 PYTHON = "/usr/bin/python3"

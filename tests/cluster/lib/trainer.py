@@ -11,7 +11,7 @@ import zipfile
 from lib import kube, nodes
 from lib.settings import ROOT, STATE
 
-sys.path.insert(0, str(ROOT / "images"))
+sys.path.insert(0, str(ROOT / "release/images"))
 import build_oci  # noqa: E402
 
 MACHINE = "machine"  # The claim by which pods see this machine's programs.

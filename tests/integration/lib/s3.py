@@ -17,7 +17,7 @@ class S3:
     """Serves the bucket `runs`. Within the `with` block, child processes get its keys and no other credentials."""
 
     def __enter__(self) -> "S3":
-        self.program = subprocess.check_output([ROOT / "images" / "rclone.sh"], text=True).strip()
+        self.program = subprocess.check_output([ROOT / "release/images" / "rclone.sh"], text=True).strip()
         self.temporary = tempfile.TemporaryDirectory(prefix="diloco-s3-")
         self.folder = pathlib.Path(self.temporary.name)
         self.files = self.folder / "data" / "runs"

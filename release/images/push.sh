@@ -3,7 +3,7 @@
 # push.sh FOLDER, or push.sh --check to validate only. skopeo uses the login of `skopeo login` or Podman, and
 # Docker's unless that is in a credential store.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 fail() {
     echo "push: $1" >&2

@@ -2,9 +2,9 @@
 """Packs a local build, with this machine's libraries, into images for the test cluster. That is quick and works with
 sanitizers. The images that users get come from release/portable.py.
 
-    images/build_oci.py --build build/release [--prefix localhost] [--tag dev] [--out build/release/images]
+    release/images/build_oci.py --build build/release [--prefix localhost] [--tag dev] [--out build/release/images]
 
-    images/build_oci.py --single OUT.tar NAME:TAG PATH=FILE... -- ENTRYPOINT...    an image of given files, for tests
+    release/images/build_oci.py --single OUT.tar NAME:TAG PATH=FILE... -- ENTRYPOINT...    an image of given files, for tests
 
 Standard library only.
 """
@@ -52,7 +52,7 @@ def current_rclone() -> str:
     script = pathlib.Path(__file__).with_name("rclone.sh")
     found = subprocess.run([script], stdout=subprocess.PIPE, text=True, check=False)
     if found.returncode != 0 or libraries(found.stdout.strip()):
-        fail("images/rclone.sh did not provide a static rclone; it needs micromamba, or python3-venv and PyPI")
+        fail("release/images/rclone.sh did not provide a static rclone; it needs micromamba, or python3-venv and PyPI")
     return found.stdout.strip()
 
 
