@@ -259,7 +259,8 @@ void op_manifests_warn(const cJSON *job, FILE *file)
         if (falls_back_to_sockets(pool)) {
             fprintf(file,
                     "warning: learners of pool %s span several pods, but the default image has no RDMA libraries, so "
-                    "NCCL can use only TCP sockets between them. Name an image for your network (docs/networks.md), or "
+                    "NCCL can use only TCP sockets between them. Name an image for your network "
+                    "(docs/network-reference.md), or "
                     "accept that with NCCL_NET=Socket in the template\n",
                     dl_json_text(pool, "name", ""));
         }

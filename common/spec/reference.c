@@ -64,15 +64,15 @@ static const struct section {
     {"", "Lifecycle", "These fields are directly under `spec`."},
     {"training.", "training", "The training budget and general settings."},
     {"training.model.", "training.model", "The built-in transformer. Jobs with a custom trainer can omit it."},
-    {"training.data.", "training.data", "[Data](data.md) for the built-in trainer."},
+    {"training.data.", "training.data", "[Data](built-in-trainer.md#data) for the built-in trainer."},
     {"training.innerOptimizer.", "training.innerOptimizer", "Optimizer settings of the built-in trainer."},
     {"sync.", "sync",
-     "How learners and syncers exchange the model. [Operations](operations.md#settings-that-matter-first) "
+     "How learners and syncers exchange the model. [Model quality](quality.md#choosing-settings) "
      "says which fields to look at first."},
     {"syncer.", "syncer", "The processes that merge."},
     {"bucket.", "bucket", "Object storage for [checkpoints and final weights](checkpoints.md)."},
     {"evaluator.", "evaluator",
-     "An [evaluator](submit.md#validation-loss) for your own script on Kubernetes. `diloco run` ignores "
+     "An [evaluator](kubernetes-reference.md#validation-loss) for your own script on Kubernetes. `diloco run` ignores "
      "these fields, and takes `--evaluator`."},
     {"learners.", "learners", "The number of learners."},
 };

@@ -10,7 +10,7 @@
 #
 # The operator chooses the syncers' shards, memory and volumes for your model. Above 17 M parameters with AdamW, a replacement starts
 # with fresh optimizer moments, even beside the on-demand learner. For billions of parameters, also request host memory for the
-# learners. The job prefers one zone, because clouds can bill traffic between zones. See docs/large-models.md.
+# learners. The job prefers one zone, because clouds can bill traffic between zones. See docs/capacity-planning.md.
 #
 # Azure gives about 30 s of notice, and the node often disappears without a drain. AKS taints every Spot node, which keeps the pool
 # `steady` off them. Azure's guide to GPU node pools adds the taint sku=gpu, so both pools tolerate it.

@@ -2,7 +2,7 @@
 # An image for CUDA 13 needs NVIDIA's driver R580 or later on the nodes.
 #
 # The cluster needs the EFA device plugin, and the chart needs podPolicy.capabilities={IPC_LOCK}. The image needs libibverbs, libfabric
-# and aws-ofi-nccl, which AWS's Deep Learning Containers have. See docs/networks.md. In the script's folder:
+# and aws-ofi-nccl, which AWS's Deep Learning Containers have. See docs/network-reference.md. In the script's folder:
 #
 #     diloco submit eks-efa.yaml --image IMAGE --data CLAIM -- torchrun train.py
 apiVersion: diloco.dev/v1alpha1

@@ -11,7 +11,7 @@
 #
 # The operator chooses the syncers' shards, memory and volumes for your model. Above 17 M parameters with AdamW, a replacement starts
 # with fresh optimizer moments, even beside the on-demand learner. For billions of parameters, also request host memory for the
-# learners. The job prefers one zone, because clouds can bill traffic between zones. See docs/large-models.md.
+# learners. The job prefers one zone, because clouds can bill traffic between zones. See docs/capacity-planning.md.
 #
 # New EKS clusters have no default storage class. Install the EBS CSI driver, and mark a class as the default or name it in
 # syncer.storage.storageClassName. It need not allow expansion.

@@ -2,7 +2,7 @@
 # The default image needs NVIDIA's driver R580 or later: create the node pools with gpu-driver-version=latest.
 #
 # The cluster needs eight additional networks, Google's NCCL plugin installer and its NRI device injector. The chart needs
-# podPolicy.hostAccess=true. Use the daemon's version that Google lists for the installed plugin. See docs/networks.md.
+# podPolicy.hostAccess=true. Use the daemon's version that Google lists for the installed plugin. See docs/network-reference.md.
 # Google qualifies that plugin for one version of NCCL, and PyTorch's wheels load their own, so you may need --image.
 # The node's profile configures NCCL, so in the script's folder:
 #

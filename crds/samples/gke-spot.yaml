@@ -10,7 +10,7 @@
 #
 # The operator chooses the syncers' shards, memory and volumes for your model. Above 17 M parameters with AdamW, a replacement starts
 # with fresh optimizer moments, even beside the on-demand learner. For billions of parameters, also request host memory for the
-# learners. The job prefers one zone, because clouds can bill traffic between zones. See docs/large-models.md.
+# learners. The job prefers one zone, because clouds can bill traffic between zones. See docs/capacity-planning.md.
 #
 # GKE shuts a Spot VM down 30 s after its notice, and gives ordinary pods 15 s of that. To choose a GPU type, add a label such as
 # cloud.google.com/gke-accelerator: nvidia-l4 to the nodeSelector of both pools.

@@ -1,7 +1,7 @@
 # Learners of two nodes, connected by InfiniBand. Written from NVIDIA's documentation, and not tested on such a cluster.
 #
 # The cluster needs the RDMA shared device plugin of NVIDIA's Network Operator, and the chart needs podPolicy.capabilities={IPC_LOCK}.
-# The image needs libibverbs and its providers, which NVIDIA's PyTorch containers have. See docs/networks.md. In the script's folder:
+# The image needs libibverbs and its providers, which NVIDIA's PyTorch containers have. See docs/network-reference.md. In the script's folder:
 #
 #     diloco submit infiniband.yaml --image IMAGE --data CLAIM -- torchrun train.py
 apiVersion: diloco.dev/v1alpha1

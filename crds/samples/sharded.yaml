@@ -2,7 +2,7 @@
 # The operator sets torchrun's variables, and sizes the syncers for the model. If one pod fails, the learner's two pods are replaced,
 # and the other learners keep training. The program is docs/examples/train_fsdp.py, and docs/pytorch-reference.md has the Dockerfile.
 # The claim training-data must exist, and be mountable on several nodes. The pods of a learner need a fast network between them:
-# see docs/networks.md. Download the trained model with `kubectl diloco export ddj/sharded --out weights`.
+# see docs/network-reference.md. Download the trained model with `kubectl diloco export ddj/sharded --out weights`.
 apiVersion: diloco.dev/v1alpha1
 kind: DecoupledDiLoCoJob
 metadata: {name: sharded}

@@ -28,7 +28,6 @@ nav: # reference.py generates docs/reference.
   - docs/install.md
   - docs/quickstart.md
   - docs/architecture.md
-  - docs/accelerators.md
 - Walkthroughs:
   - docs/walkthroughs/lora.md
   - docs/walkthroughs/spot.md
@@ -37,40 +36,28 @@ nav: # reference.py generates docs/reference.
   - docs/walkthroughs/upgrade.md
 - Adapt your script:
   - docs/pytorch.md
-  - docs/pytorch-data.md
-  - docs/trainers.md
-  - docs/deepspeed.md
-  - docs/trackers.md
-  - docs/torchtitan.md
-  - docs/nanochat.md
+  - docs/frameworks.md
   - docs/jax.md
-  - docs/nnx.md
-  - docs/c-trainer.md
   - docs/built-in-trainer.md
-  - docs/data.md
 - Run a job:
   - docs/kubernetes.md
-  - docs/submit.md
   - docs/operations.md
   - docs/sites.md
   - docs/checkpoints.md
-  - docs/artifacts.md
 - Watch and fix:
   - docs/dashboard.md
-  - docs/audit.md
   - docs/troubleshooting.md
 - Plan:
-  - docs/large-models.md
   - docs/capacity-planning.md
-  - docs/slow-links.md
-  - docs/failures.md
   - docs/quality.md
-  - docs/results.md
 - Reference:
   - docs/job-reference.md
   - docs/pytorch-reference.md
   - docs/kubernetes-reference.md
+  - docs/network-reference.md
   - docs/operations-reference.md
+  - docs/artifacts.md
+  - docs/results.md
   - docs/environment.md
   - docs/reference/python.md
   - docs/reference/c.md
@@ -92,6 +79,7 @@ nav: # reference.py generates docs/reference.
   - tests/install/README.md
   - tests/bench/README.md
   - tests/bench/goals.md
-  - docs/experiments.md
-  - docs/simulator-accuracy.md
+  - tests/experiment/README.md
+  - sim/forecast/README.md
+  - release/README.md
   - release/images/README.md

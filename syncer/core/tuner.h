@@ -1,5 +1,5 @@
 /* sy_tuner: chooses codecs, interval, overlap and the kind of warm-up from measurements of the links. Fields that the
- * manifest sets are left alone. docs/slow-links.md explains the rules.
+ * manifest sets are left alone. docs/network-reference.md explains the rules.
  *
  * Pure and stateless; any thread; no allocation. links.c feeds it and carries out its choices. */
 #ifndef DL_SYNCER_CORE_TUNER_H

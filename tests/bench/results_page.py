@@ -120,7 +120,7 @@ def failures(figure: Figures) -> Section:
         "Simulated goodput, in percent",
         [(METHODS[name], 100 * value, name.startswith("decoupled")) for name, value in goodput.items()],
         ["The simulation assumes 7 B parameters, steps of 10 s, and 20 minutes to replace a machine. "
-         "[The cost of failures](failures.md) describes its model. These figures are from real processes:",
+         "See [its model](../sim/forecast/README.md). These figures are from real processes:",
          table(["Event", "Result"], [
              ["Time to a joiner's first merged push, relative to the transfer time of its 1 GiB of state at 1 Gbit/s",
               f"{figure('recovery_first_push'):.2f}"],
@@ -183,7 +183,7 @@ def preemptions(figure: Figures, simulated: Section) -> Section:
          f"{spread('preempt_traffic_diloco_regions')}, scaled to 8 B parameters. That includes joins and all headers. "
          "torchft runs in float32 here. Its 8-bit mode needs GPUs and would send a quarter of that, for which the row "
          "with 40 Gbit/s is the closest guide. "
-         "Our learners connect directly, without a [relay](sites.md#the-relay).",
+         "Our learners connect directly, without a [relay](network-reference.md#the-relay).",
          "`diloco sim` extends the kept work to the traces' full size. It is optimistic: for example, it leaves out "
          "the time in `learner.step` and the first transfer of the weights.",
          table(["Simulated: six machines / full size", *(SYSTEMS[system] for system in SIMULATED)], (
@@ -199,7 +199,7 @@ def gap(row: dict[str, Any]) -> str:
 
 
 def loss(path: pathlib.Path) -> Section:
-    title, more = "What loss to expect", "[Quality](quality.md) has the table, with seeds, traffic and hardware."
+    title, more = "What loss to expect", "The [experiments](../tests/experiment/README.md) have every run."
     rows = {row["name"].removeprefix("val_loss_"): row for row in json.loads(path.read_text(encoding="utf-8"))}
 
     shown = [rows[name] for name in LOSS_ROWS if name in rows and "rule" not in rows[name]]
@@ -236,7 +236,7 @@ def bandwidth(figure: Figures) -> Section:
          "In the table, four learners train without `sync` settings. Round trips take 24 ms, or 80 ms for the larger "
          "model. Steps are padded with sleep. Loss and pace (steps per second) are relative to unlimited links. Merged "
          "share and pace are the worst learner's. Traffic is that of the whole run, with headers. "
-         "[Slow links](slow-links.md) has the rule for other sizes.",
+         "[Train across sites](sites.md) has the rule for other sizes.",
          table(["Parameters and run", "Links", "Seeds", "Merged", "Pace", "Loss", "Traffic saving"], map(cells, LINKS)),
          "One seed varies by about 1 % in loss. A ratio below 1 probably comes from slow learners joining late, which "
          "leaves the fast ones more consecutive steps. At 44 kbit/s, joining takes most of the run, so the slow "
@@ -430,7 +430,7 @@ def frameworks(figure: Figures) -> list[str]:
             "resume. While only one learner runs, it keeps its half of the batch size, and so takes more steps. "
             "The rows of DeepSpeed and the experts are means of three seeds, and the others one run.",
             table(["Framework", "Loss, relative to training without DiLoCo", "Documents trained once"],
-                  ([f"[{title}]({name.removesuffix('_moe')}.md)", f"{figure(f'loss_{name}', 'ratio'):.3f}",
+                  ([title, f"{figure(f'loss_{name}', 'ratio'):.3f}",
                     percent(figure(f"items_once_{name}"), 1)] for name, title in pages.items())),
             figure.source("frameworks")]
 

@@ -3,7 +3,7 @@
 
 Data-parallel training gets a search of its learning rate, decay and beta1. Decoupled training keeps its optimizer's
 default beta1, with the rate and decay that are best for data-parallel training there. Every run is appended to --runs
-when it ends, and --resume skips those. report.py turns --out into the table of docs/quality.md.
+when it ends, and --resume skips those. report.py turns --out into the table of README.md.
 """
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Prints the results of experiment.py as a Markdown table, and can write it into docs/quality.md."""
+"""Prints the results of experiment.py as a Markdown table, and can write it into README.md."""
 from __future__ import annotations
 
 import argparse

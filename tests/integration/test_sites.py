@@ -192,7 +192,7 @@ def start_nginx(home, host="127.0.0.1"):
     subprocess.run("openssl req -x509 -newkey ed25519 -nodes -subj /CN=test -keyout key.pem -out cert.pem "
                    f"-addext subjectAltName=IP:{host}".split(), cwd=home.folder, check=True, capture_output=True)
     address = free_address(host)
-    server = re.search(r"```nginx\n(.*?)```", (DOCS / "sites.md").read_text(), re.S)[1]
+    server = re.search(r"```nginx\n(.*?)```", (DOCS / "network-reference.md").read_text(), re.S)[1]
     server = server.replace("127.0.0.1:7443", home.address).replace("listen 443", f"listen {address}")
     (home.folder / "nginx.conf").write_text(NGINX % server)
     nginx = home.start("nginx", ["/usr/sbin/nginx", "-p", home.folder, "-c", "nginx.conf", "-e", "stderr"])

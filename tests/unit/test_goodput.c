@@ -123,7 +123,7 @@ static void test_slow_links(void)
 }
 
 /* The same paper's bandwidth for 90 % utilisation with steps of 1 s and gradients exchanged in every step. Its model
- * has 5 billion parameters (docs/simulator-accuracy.md has the arithmetic). */
+ * has 5 billion parameters (sim/forecast/README.md has the arithmetic). */
 static void test_published_bandwidth(void)
 {
     static const struct {

@@ -154,7 +154,7 @@ enum dl_rc wk_trainer_check_weights(const struct dl_training_spec *training, con
     if (rc == DL_OK && reads_bytes && training->model.vocab_size > BYTES_VOCAB_MAX) {
         rc = dl_err_set(err, DL_EINVAL,
                         "these weights know the %u tokens of their tokenizer, but the data are text, which is read as "
-                        "bytes: write the text as token numbers with that tokenizer first (docs/data.md)",
+                        "bytes: write the text as token numbers with that tokenizer first",
                         training->model.vocab_size);
     }
     return rc == DL_OK ? DL_OK : dl_err_wrap(err, "spec.training.initialWeights");

@@ -17,7 +17,7 @@ from .library import log
 ROOT = Path("/")
 LOCKED_BYTES_MIN = 1 << 30  # NCCL pins several MiB for each connection. Runtimes default to 8 MiB or less.
 CAP_IPC_LOCK = 14
-MANUAL = "See docs/networks.md"
+MANUAL = "See docs/network-reference.md"
 
 
 @dataclasses.dataclass(frozen=True)
