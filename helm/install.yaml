@@ -8,7 +8,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/part-of: diloco
 value: -10
 preemptionPolicy: Never
@@ -24,7 +24,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/part-of: diloco
     pod-security.kubernetes.io/enforce: restricted
 ---
@@ -38,7 +38,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/part-of: diloco
 spec:
   podSelector:
@@ -80,7 +80,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/part-of: diloco
 spec:
   maxUnavailable: 1
@@ -101,7 +101,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/part-of: diloco
 automountServiceAccountToken: false
 ---
@@ -115,7 +115,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/part-of: diloco
 spec:
   group: diloco.dev
@@ -1481,7 +1481,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/part-of: diloco
 rules:
   - apiGroups: [diloco.dev]
@@ -1527,7 +1527,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/part-of: diloco
 rules:
 - apiGroups: [""]
@@ -1543,7 +1543,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/part-of: diloco
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
@@ -1561,7 +1561,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/part-of: diloco
     rbac.authorization.k8s.io/aggregate-to-view: "true"
 rules:
@@ -1578,7 +1578,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/part-of: diloco
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: diloco-operator-jobs}
 subjects:
@@ -1596,7 +1596,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/part-of: diloco
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: diloco-operator-nodes}
 subjects:
@@ -1615,7 +1615,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/part-of: diloco
 rules:
 - apiGroups: [coordination.k8s.io]
@@ -1643,7 +1643,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/part-of: diloco
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: diloco-operator-lease}
 subjects:
@@ -1662,7 +1662,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/part-of: diloco
 spec:
   selector:
@@ -1682,7 +1682,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/part-of: diloco
 spec:
   replicas: 2
@@ -1697,7 +1697,7 @@ spec:
         app.kubernetes.io/name: diloco
         app.kubernetes.io/instance: diloco
         app.kubernetes.io/component: operator
-        app.kubernetes.io/version: "0.5.0"
+        app.kubernetes.io/version: "0.6.0"
         app.kubernetes.io/part-of: diloco
       annotations:
         kubectl.kubernetes.io/default-container: operator
@@ -1713,7 +1713,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
       - name: operator
-        image: diloco-operator:0.5.0
+        image: diloco-operator:0.6.0
         imagePullPolicy: IfNotPresent
         args:
         - --leader-elect
@@ -1721,8 +1721,8 @@ spec:
         - --lease-name=diloco-operator
         - --metrics-listen=:8080
         - --health-listen=:8081
-        - --syncer-image=diloco-syncer:0.5.0
-        - --worker-image=diloco-worker:0.5.0
+        - --syncer-image=diloco-syncer:0.6.0
+        - --worker-image=diloco-worker:0.6.0
         - --image-pull-policy=IfNotPresent
         - --syncer-memory-max=32Gi
         - --syncer-cpu-max=2
@@ -1779,7 +1779,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/part-of: diloco
 ---
 # Source: diloco/templates/podpolicy.yaml
@@ -1791,7 +1791,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/part-of: diloco
 spec:
   failurePolicy: Fail
@@ -1847,7 +1847,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/part-of: diloco
 spec:
   failurePolicy: Fail
@@ -1916,7 +1916,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/part-of: diloco
 spec:
   policyName: diloco-operator-objects
@@ -1931,7 +1931,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/part-of: diloco
 spec:
   policyName: diloco-operator-pods
