@@ -4,7 +4,7 @@ sanitizers. The images that users get come from release/portable.py.
 
     release/images/build_oci.py --build build/release [--prefix localhost] [--tag dev] [--out build/release/images]
 
-    release/images/build_oci.py --single OUT.tar NAME:TAG PATH=FILE... -- ENTRYPOINT...    an image of given files, for tests
+    release/images/build_oci.py --single OUT.tar NAME:TAG PATH=FILE... -- ENTRYPOINT...    a test image of given files
 
 Standard library only.
 """

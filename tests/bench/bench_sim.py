@@ -29,7 +29,7 @@ PUBLISHED = {  # Learners: goodput, uptime.
     16: ((99, 98, 96, 93, 86), (100, 100, 100, 100, 99)),
 }
 FITTED = ("--step", "8.5s", "--return", "68s", "--rescale", "12.3s", "--quiet-pauses", "--elastic", "--mtbi", "1y")
-SPOT = ("--chips", "16k", "--mtbi", "100d", "--return", "20min", "--learners", "16,64")  # As in docs/capacity-planning.md.
+SPOT = ("--chips", "16k", "--mtbi", "100d", "--return", "20min", "--learners", "16,64")  # As in the manual.
 FORMS = {"Decoupled DiLoCo": "decoupled", "Streaming DiLoCo": "streaming", "DiLoCo": "diloco", "data-parallel": "data_parallel",
          "fault-tolerant DP": "fault_tolerant", "elastic data-parallel": "elastic"}
 SLICES = 84

@@ -15,8 +15,8 @@ RUNNING = ["status RUN", "logs RUN --no-follow", "scale RUN 2", "kill RUN learne
            "ban RUN 7", "checkpoint RUN --name NEW", "export RUN --out NEW", "invitations RUN",
            "invite RUN --site NEW --url https://127.0.0.1:1", "vouch RUN NEW", "revoke RUN NEW",
            "chaos RUN --for 1s --mtbi 1h --beside RUN"]
-AT_REST = ["top RUN", "generate RUN --tokens 3", "replay RUN --verify-only", "sim RUN", "sim RUN --mtbi 8h --learners 2",
-           "checkpoint RUN --list", "rollback RUN --list"]
+AT_REST = ["top RUN", "generate RUN --tokens 3", "replay RUN --verify-only", "sim RUN",
+           "sim RUN --mtbi 8h --learners 2", "checkpoint RUN --list", "rollback RUN --list"]
 BELOW = {"run", "stop", "dashboard"}
 WITHOUT_A_RUN = {"submit", "check", "selftest", "join", "version"}
 

@@ -77,7 +77,7 @@ def test_each_script_gets_its_warnings(build):
 
 
 def test_the_reference_lists_the_patches(_build):
-    page = (ROOT / "docs/pytorch-reference.md").read_text().partition("## Process-wide changes")[2].partition("\n## ")[0]
+    page = (ROOT / "docs/pytorch-reference.md").read_text().split("## Process-wide changes")[1].split("\n## ")[0]
     listed = {name for cell in re.findall(r"^\| (.*?) \|", page, re.MULTILINE) for name in re.findall("`(.*?)`", cell)}
     check(listed == set(patches.PATCHES), f"{listed ^ set(patches.PATCHES)}")
 

@@ -38,8 +38,8 @@ def prepare(name):
     data.mkdir()
     kube.run(python, "-c", BASE_MODEL, data / "model", timeout=300)
     (data / "notes.txt").write_text(kube.real_text(200))
-    kube.run(ROOT / "release/images/build_oci.py", "--build", RELEASE, "--out", data, "--prefix", f"{kube.IMAGE_PREFIX}/plain",
-             "--tag", kube.IMAGE_TAG, timeout=300)
+    kube.run(ROOT / "release/images/build_oci.py", "--build", RELEASE, "--out", data,
+             "--prefix", f"{kube.IMAGE_PREFIX}/plain", "--tag", kube.IMAGE_TAG, timeout=300)
     nodes.import_image(data / "diloco-worker.tar")
     kube.run("chmod", "-R", "a+rX", data)
     layer = build_oci.Layer()

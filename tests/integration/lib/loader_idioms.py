@@ -132,7 +132,8 @@ LOADERS["ramp_beside_a_scheduler"] = Idiom(plain(ramp_beside_a_scheduler), DISTU
 STEPS = EPOCHS * ITEMS // BATCH // 2
 # The arguments of each scheduler, for a run of n of its steps.
 ARGUMENTS = {
-    "LambdaLR": lambda _, n: [lambda step: max(1 - step / n, 0)], "MultiplicativeLR": lambda _, n: [lambda _: 1 - 1 / n],
+    "LambdaLR": lambda _, n: [lambda step: max(1 - step / n, 0)],
+    "MultiplicativeLR": lambda _, n: [lambda _: 1 - 1 / n],
     "StepLR": lambda _, n: [n // 4, 0.8], "MultiStepLR": lambda _, n: [[n // 2, 3 * n // 4]],
     "ConstantLR": lambda _, n: [0.5, n // 4], "LinearLR": lambda _, n: [0.1, 1, n // 4],
     "ExponentialLR": lambda _, n: [1 - 1 / n], "PolynomialLR": lambda _, n: [n], "CosineAnnealingLR": lambda _, n: [n],

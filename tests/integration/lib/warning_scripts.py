@@ -142,7 +142,8 @@ def broken_store():
 @warns("bytes is not handed over", "that arrived cannot be read", "sync.trust is unknown")
 def unusable_handover():
     def receive(learner, _):
-        learner._state._copy_rest(handover.WRITE, ctypes.addressof(damaged := ctypes.create_string_buffer(8)), len(damaged))
+        damaged = ctypes.create_string_buffer(8)
+        learner._state._copy_rest(handover.WRITE, ctypes.addressof(damaged), len(damaged))
         learner._state.collect(mock.Mock(recovered_from=1, learner=0, tokens_all=0), {})
 
     large = types.SimpleNamespace(state_dict=os.urandom(1 << 17).hex, load_state_dict=print)
@@ -158,7 +159,7 @@ def stale_results():
 
 @warns("spans several hosts")
 def missing_network():
-    transport.report(mock.Mock(size=2, **{"gather_objects.side_effect": [["a", "b"], [("TCP", "it lacks RDMA")]]}), True)
+    transport.report(mock.Mock(size=2, **{"gather_objects.side_effect": [["a", "b"], [("TCP", "no RDMA")]]}), True)
 
 
 @warns("FSDP does not say")

@@ -43,7 +43,7 @@ class LateLoss:
         self.host, self.arrived = None, None
 
     def number(self, loss):
-        """`loss` as a number, or the one that was given a step earlier; NaN when there is none, and infinity for NaN."""
+        """`loss` as a number, or the one that was given a step earlier; NaN for none, and infinity for NaN."""
         is_none = loss is None
         if isinstance(loss, torch.Tensor):
             loss = local(loss.detach())

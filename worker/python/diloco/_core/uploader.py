@@ -1,7 +1,7 @@
 """Stores a pod's results and the end of its output on the first syncer.
 
-diloco-agent runs this beside the script (worker/agent/recorder.c), so it also sees failed imports, segfaults, and files that
-are written after training. Its arguments are the pod's folder and the name of the current log. The folder has
+diloco-agent runs this beside the script (worker/agent/recorder.c), so it also sees failed imports, segfaults, and files
+written after training. Its arguments are the pod's folder and the name of the current log. The folder has
 
     results/      the script's files
     logs/         the output of each start of the container
