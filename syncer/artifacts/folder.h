@@ -12,7 +12,7 @@
 #include "syncer/artifacts/index.h"
 
 #define SY_WRITER_SCAN "scan" /* The writer of what a scan finds. */
-#define SY_CHANGING "it is still being written"
+#define SY_CHANGING "it is still being written, or was when its script failed"
 
 struct sy_folder {
     char path[PATH_MAX];
@@ -61,8 +61,10 @@ DL_MUST_CHECK enum dl_rc sy_folder_observe(struct sy_folder *folder, const char 
  * DL_ECONFLICT: it keeps changing. */
 DL_MUST_CHECK enum dl_rc sy_folder_copy(struct sy_folder *folder, const char *name, const char *to,
                                         struct sy_entry *out, struct dl_err *err);
-/* DL_ECONFLICT: the unfinished file at `path` would replace a whole version that it does not extend. */
-DL_MUST_CHECK enum dl_rc sy_file_check_unfinished(const char *path, const struct sy_entry *known, struct dl_err *err);
+/* DL_ECONFLICT: the unfinished file at `path` would replace a whole version that it does not extend. One that was
+ * only written near a failure may be another learner's, so it must also be smaller. */
+DL_MUST_CHECK enum dl_rc sy_file_check_unfinished(const char *path, const struct sy_entry *found,
+                                                  const struct sy_entry *known, struct dl_err *err);
 /* Hashes the first `size` bytes of a file, and writes them to `copy` unless that is -1. DL_ECONFLICT: it is shorter. */
 DL_MUST_CHECK enum dl_rc sy_file_hash(int fd, uint64_t size, int copy, char out[SY_HASH_TEXT_MAX], struct dl_err *err);
 

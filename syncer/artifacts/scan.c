@@ -14,6 +14,8 @@
 #define BLOCK_BYTES 65536
 #define COPY_TRIES 3
 #define OPEN "it was open for writing"
+#define CUT "a script failed just after it was written"
+#define CUT_NS (5 * DL_NS_PER_SECOND) /* Python takes some seconds from an exception to its exit. */
 
 enum dl_rc sy_file_hash(int fd, uint64_t size, int copy, char out[SY_HASH_TEXT_MAX], struct dl_err *err)
 {
@@ -75,10 +77,13 @@ static bool is_database(int fd, const char *name)
             lseek(fd, 0, SEEK_END) >= (off_t)(head[16] << 8) * (head[29] << 16 | head[30] << 8 | head[31]));
 }
 
-enum dl_rc sy_file_check_unfinished(const char *path, const struct sy_entry *known, struct dl_err *err)
+enum dl_rc sy_file_check_unfinished(const char *path, const struct sy_entry *found, const struct sy_entry *known,
+                                    struct dl_err *err)
 {
     DL_AUTO_FD int fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK);
-    return known == NULL || strcmp(known->reason, OPEN) == 0 || is_database(fd, known->name) || begins_with(fd, known)
+    return known == NULL || strcmp(known->reason, OPEN) == 0 ||
+                   (strcmp(found->reason, CUT) == 0 && found->size >= known->size) || is_database(fd, known->name) ||
+                   begins_with(fd, known)
                ? DL_OK
                : dl_err_set(err, DL_ECONFLICT, SY_CHANGING);
 }
@@ -93,6 +98,21 @@ static bool is_current(const struct sy_folder *folder, const struct sy_entry *kn
 static int64_t modified_ns(const struct stat *file)
 {
     return DL_MAX(file->st_mtim.tv_sec * DL_NS_PER_SECOND + file->st_mtim.tv_nsec, 1);
+}
+
+/* A file that was renamed after its last write is whole. */
+static bool may_be_cut(const struct sy_folder *folder, const struct stat *file)
+{
+    char path[PATH_MAX], line[32];
+    bool is_renamed = file->st_ctim.tv_sec * DL_NS_PER_SECOND + file->st_ctim.tv_nsec > modified_ns(file);
+    DL_AUTO_FILE FILE *failures =
+        is_renamed ? NULL : fopen(dl_path_join(folder->path, DL_ARTIFACTS_FAILURES_FILE, path), "re");
+    while (failures != NULL && fgets(line, sizeof line, failures) != NULL) {
+        if (strtoull(line, NULL, 10) - (uint64_t)modified_ns(file) < (uint64_t)CUT_NS) {
+            return true;
+        }
+    }
+    return false;
 }
 
 enum dl_rc sy_folder_observe(struct sy_folder *folder, const char *name, struct dl_err *err)
@@ -110,7 +130,8 @@ enum dl_rc sy_folder_observe(struct sy_folder *folder, const char *name, struct 
         return DL_OK;
     }
     bool is_open = folder->is_live && (is_open_for_writing(fd) || lseek(fd, 0, SEEK_END) != before.st_size);
-    enum dl_rc rc = is_open ? sy_file_check_unfinished(path, known, err) : DL_OK;
+    snprintf(found.reason, sizeof found.reason, "%s", is_open ? OPEN : may_be_cut(folder, &before) ? CUT : "");
+    enum dl_rc rc = found.reason[0] != 0 ? sy_file_check_unfinished(path, &found, known, err) : DL_OK;
     rc = rc == DL_OK ? sy_file_hash(fd, found.size, -1, found.hash, err) : rc;
     if (rc != DL_OK) {
         return rc;
@@ -122,13 +143,12 @@ enum dl_rc sy_folder_observe(struct sy_folder *folder, const char *name, struct 
         struct sy_entry same = *known;
         same.version = found.version;
         if (folder->is_live && !is_open && strcmp(same.writer, SY_WRITER_SCAN) == 0 && strcmp(same.reason, OPEN) == 0) {
-            same.reason[0] = 0;
+            memcpy(same.reason, found.reason, sizeof same.reason);
         }
         sy_index_put(&folder->index, &same);
         return DL_OK;
     }
     snprintf(found.name, sizeof found.name, "%s", name);
-    snprintf(found.reason, sizeof found.reason, "%s", is_open ? OPEN : "");
     found.written_ns = DL_MIN(modified_ns(&before), folder->now_ns);
     found.stored_ns = sy_index_next_time(&folder->index, name, found.written_ns);
     found.born_ns = known != NULL ? known->born_ns : found.stored_ns;

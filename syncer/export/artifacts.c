@@ -110,7 +110,7 @@ static enum dl_rc copy_file(struct sy_folder *source, struct sy_folder *export, 
     enum dl_rc rc = sy_folder_copy(source, name, dl_path_join(export->path, PARTIAL_FILE, partial), &entry, err);
     if (rc == DL_OK && entry.reason[0] != 0 &&
         strcmp(entry.writer, SY_WRITER_SCAN) == 0) { /* A pod checks this itself. */
-        rc = sy_file_check_unfinished(partial, earlier, err);
+        rc = sy_file_check_unfinished(partial, &entry, earlier, err);
     }
     rc = rc == DL_OK ? sy_folder_place(export, partial, entry, true, err) : rc;
     unlink(partial);

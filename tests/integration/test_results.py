@@ -109,6 +109,19 @@ def test_a_local_export_has_exactly_the_current_results(build):
             check(tree(runs.folder / f"{name}-out/artifacts/results") == {**expected, "name": name.encode()}, name)
 
 
+def test_a_local_export_names_what_a_failure_may_have_cut(build):
+    for ending in ("kill -KILL $$", "kill -TERM $$"):
+        with Runs(build, small_job(), lease_seconds=45) as runs:
+            run_locally(runs, "run", "echo the whole file > best", short_job(4000))
+            said = run_locally(runs, "run", "[ -e new ] && exit; echo whole > next; sleep 0.1; mv next renamed; "
+                               f"exec 3> best 4> new; echo part >&3; echo part >&4; {ending}; sleep 60",
+                               short_job(8000))
+            found = tree(runs.folder / "run/final/artifacts/results")
+            check(found == {"best": b"the whole file\n", "new": b"part\n", "renamed": b"whole\n"}, found)
+            named = set(re.findall(r"results/(\w+) (?:may be incomplete|was not stored)", said))
+            check(named == {"best", "new"}, said)
+
+
 def test_a_file_that_is_saved_during_its_upload_stays_whole(build):
     with Pods(build) as job:
         job.begin("pod")
@@ -489,7 +502,7 @@ if __name__ == "__main__":
     main([test_the_old_copy_stays_until_its_successor_is_stored, test_a_local_export_has_exactly_the_current_results,
           test_a_file_that_is_saved_during_its_upload_stays_whole, test_pods_store_again_what_a_syncer_has_lost,
           test_no_ending_lets_a_part_replace_a_whole_file, test_files_that_stay_open_are_stored_again_and_again,
-          test_a_syncer_completes_an_interrupted_commit,
+          test_a_syncer_completes_an_interrupted_commit, test_a_local_export_names_what_a_failure_may_have_cut,
           test_a_rollback_sets_later_results_aside, test_a_model_fits_and_only_what_is_needed_travels,
           test_a_script_waits_for_large_results_only_if_it_asks,
           test_a_busy_syncer_does_not_use_up_a_downloads_patience,
