@@ -98,6 +98,7 @@ def readme():
         step = status()["syncer"]["step"]
         wait("further steps", 120, lambda: status()["syncer"]["step"] > step)
 
+    stack()  # It has the image that this chart names.
     with current_stack.namespace("first", all_nodes=True) as team, Page("README", team) as page:
         page.callback(kube.kubectl, "uncordon", NODES[1])
         check((ROOT / "crds/samples/scavenging.yaml").read_text().endswith(page.blocks("yaml")[0]), "not the sample")
