@@ -39,6 +39,11 @@ def _watch_waits(learner: Any) -> list[bool]:
     return found
 
 
+def _collect_garbage(_worker: int) -> None:
+    """Garbage of the parent that holds device memory would call the driver in a fork."""
+    gc.collect()
+
+
 def run(setup: Setup, outbox: Connection, number: int) -> None:
     os.environ["DILOCO_LEARNER"] = str(number)
     signal.signal(signal.SIGTERM, signal.SIG_DFL)  # A fork inherits the command's handler.
@@ -47,9 +52,8 @@ def run(setup: Setup, outbox: Connection, number: int) -> None:
     device = torch.device("cpu" if number else setup.device)
     model = nn.Sequential(nn.Embedding(WORDS, WIDTH), nn.Linear(WIDTH, WIDTH), nn.ReLU(), nn.Linear(WIDTH, WORDS))
     data: Any = torch.randint(WORDS, (20000, LENGTH))
-    # Garbage of the parent that holds device memory would call the driver in a fork.
     loader = torch.utils.data.DataLoader(data, BATCH, num_workers=2, pin_memory=device.type == "cuda",
-                                         multiprocessing_context="fork", worker_init_fn=lambda _: gc.collect())
+                                         multiprocessing_context="fork", worker_init_fn=_collect_garbage)
     is_fused = device.type == "cuda" or torch.__version__ >= "2.4"
     optimizer, load = torch.optim.AdamW(model.to(device).parameters(), lr=0.003, fused=is_fused), Load(device)
     learner: Any = Learner(model, data=loader, optimizer=optimizer)
