@@ -1,4 +1,5 @@
 /* Reads and checks the JSON header, which may be 100 MB from a stranger. */
+#include <errno.h>
 #include <stdbool.h>
 #include <stdlib.h>
 #include <string.h>
@@ -225,7 +226,11 @@ static enum dl_rc take_header(const char *text, size_t size, struct dl_safetenso
                               struct dl_err *err)
 {
     const char *end = text;
+    errno = 0; /* cJSON does not say why it has failed. */
     DL_AUTO_JSON cJSON *tree = cJSON_ParseWithLengthOpts(text, size, &end, false);
+    if (tree == NULL && errno == ENOMEM) {
+        return dl_err_set(err, DL_ENOMEM, "no memory for a safetensors header of %zu bytes", size);
+    }
     while (end < text + size && *end <= ' ') {
         end++;
     }

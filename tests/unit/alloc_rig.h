@@ -6,6 +6,7 @@
 #define DL_TESTS_ALLOC_RIG_H
 
 #include <cjson/cJSON.h>
+#include <errno.h>
 #include <stdarg.h>
 #include <stdbool.h>
 #include <stdio.h>
@@ -23,6 +24,7 @@ static inline bool fails(void)
     bool is_due = is_armed && allocations_left-- == 0;
     allocations_asked += is_armed;
     allocations_failed += is_due;
+    errno = is_due ? ENOMEM : errno;
     return is_due;
 }
 
