@@ -283,9 +283,10 @@ static void note_failure(const struct op_supervisor *s)
 {
     char path[OP_PATH_MAX];
     op_rundir_path(&s->dir, "state/shard-0/" DL_ARTIFACTS_FOLDER "/" DL_ARTIFACTS_FAILURES_FILE, path);
-    DL_AUTO_FILE FILE *file = fopen(path, "ae");
+    FILE *file = fopen(path, "ae");
     if (file != NULL) {
         fprintf(file, "%lld\n", (long long)dl_wall_ns());
+        fclose(file);
     }
 }
 

@@ -248,7 +248,7 @@ static char *const *with_own_port(const struct op_launcher *launcher, char *cons
                                   char *out[OP_TRAINER_ARGUMENTS_MAX + 2])
 {
     snprintf(option, PORT_OPTION_MAX, "%s=%u", launcher->port_option, free_port());
-    for (uint32_t i = 0; words[i] != NULL && i < OP_TRAINER_ARGUMENTS_MAX; i++) {
+    for (uint32_t i = 0; i < OP_TRAINER_ARGUMENTS_MAX && words[i] != NULL; i++) {
         out[i + (i >= launcher->options)] = words[i];
     }
     out[launcher->options] = option;

@@ -81,7 +81,7 @@ static int parse(int argc, char **argv, struct arguments *out)
     char texts[SIM_FIELDS][256];
     for (uint32_t i = 0; i < SIM_FIELDS; i++) {
         const struct sim_field_info *field = &sim_fields[i];
-        char otherwise[DL_QUANTITY_MAX];
+        char otherwise[DL_QUANTITY_MAX] = "";
         options[i] = (struct dl_option){field->name, field->value, field->text, .id = i};
         if (field->otherwise > 0 && field->unit != SIM_UNIT_FLAG) {
             (void)(field->unit == SIM_UNIT_SECONDS ? dl_seconds_text : dl_count_text)(field->otherwise, otherwise);

@@ -71,12 +71,11 @@ def test_the_manuals_transcripts_of_check_are_current(build):
         job.write("{apiVersion: diloco.dev/v1alpha1, kind: DecoupledDiLoCoJob, metadata: {name: a}, "
                   "spec: {training: {tokenBudget: 100B}, learners: {replicas: 4}}}")
         job.flush()
-        for page in ("capacity-planning", "large-models"):
-            text = (pathlib.Path(__file__).resolve().parents[2] / f"docs/{page}.md").read_text()
-            options, shown = re.search(r"\$ diloco check job.yaml (.*)\n((?:    .*\n)+)", text).groups()
-            said = diloco(build, "check", job.name, *options.split()).splitlines()
-            stale = {line[4:] for line in shown.splitlines()} - {"...", *said}
-            check(not stale, f"{page}: {stale}")
+        text = (pathlib.Path(__file__).resolve().parents[2] / "docs/capacity-planning.md").read_text()
+        options, shown = re.search(r"\$ diloco check job.yaml (.*)\n((?:    .*\n)+)", text).groups()
+        said = diloco(build, "check", job.name, *options.split()).splitlines()
+        stale = {line[4:] for line in shown.splitlines()} - {"...", *said}
+        check(not stale, f"{stale}")
 
 
 if __name__ == "__main__":

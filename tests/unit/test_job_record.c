@@ -18,7 +18,8 @@ static void walk(const struct dl_record_field *table, struct op_job_record *reco
         } else if (field.type == DL_RECORD_TEXT) {
             snprintf(place, field.size, "\"%zu\n", field.offset);
         } else if (field.type == DL_RECORD_DOUBLE) {
-            memcpy(place, &(double){(double)field.offset / 16}, field.size);
+            double value = (double)field.offset / 16;
+            memcpy(place, &value, field.size);
         } else {
             uint64_t value = field.type == DL_RECORD_INTEGER ? UINT64_MAX - field.offset : 1;
             memcpy(place, &value, field.size);

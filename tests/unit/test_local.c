@@ -103,7 +103,7 @@ static void test_formats(void)
         double value;
         const char *text;
     } counts[] = {{0, "0"},         {7, "7"},         {999, "999"},   {999.6, "1.00k"}, {1234, "1.23k"},
-                  {12345, "12.3k"}, {123456, "123k"}, {5e6, "5.00M"}, {2.5e9, "2.50G"}, {NAN, "-"}};
+                  {12345, "12.3k"}, {123456, "123k"}, {5e6, "5.00M"}, {2.5e9, "2.50B"}, {NAN, "-"}};
     char text[64];
     for (size_t i = 0; i < sizeof counts / sizeof counts[0]; i++) {
         op_format_count(counts[i].value, text, sizeof text);

@@ -10,7 +10,7 @@
 #include "common/spec/spec.h"
 #include "tests/unit/unit.h"
 
-#define TEXT_MAX 8192
+#define TEXT_MAX 16384
 
 struct tally {
     unsigned accepted, refused;
