@@ -234,7 +234,7 @@ static enum dl_rc take_header(const char *text, size_t size, struct dl_safetenso
     while (end < text + size && *end <= ' ') {
         end++;
     }
-    if (!cJSON_IsObject(tree) || end != text + size) {
+    if (tree == NULL || !cJSON_IsObject(tree) || end != text + size) {
         return dl_err_set(err, DL_EINVAL, "safetensors header: %s at byte %td",
                           cJSON_IsObject(tree) ? "text after the object" : "no JSON object", end - text);
     }
