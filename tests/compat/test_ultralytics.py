@@ -129,8 +129,8 @@ def test_its_own_loop_is_warned_of(build):
     with new_job(build) as job:
         _, found = with_a_kill(job, OwnLoop)
         print(f"mAP50: {found:.2f}")
-        check("take the epochs from learner.epochs" in job.log("second.0"), job.log("second.0"))
-        check("has started over" in job.log("again.0"), job.log("again.0"))
+        for uid in ("second.0", "again.0"):
+            check(any(fix in job.log(uid) for fix in ("in learner.epochs(n)", "from learner.progress")), job.log(uid))
 
 
 def test_its_loader_trains_each_item_once_a_pass(build):

@@ -63,5 +63,5 @@ class Diagnostics:
 
 
 def _refuse_loading(_module: torch.nn.Module, _keys: Any) -> None:
-    raise library.Error("load_state_dict would replace the job's parameters by older ones: call it before "
+    raise library.Error("load_state_dict would replace the ensemble's parameters by older ones: call it before "
                         "diloco.Learner(model)")
