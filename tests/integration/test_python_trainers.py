@@ -156,7 +156,7 @@ def test_the_best_model_stays_with_the_trainer(build):
         e.fork_learner("one", 0, script)
         loss, best, tokens = e.result("one.0")
         check(loss == best and tokens == 8, f"loss {loss}, best {best}, {tokens} tokens")
-        check("load_best_model_at_end does not affect final/" in (e.folder / "logs" / "warnings.txt").read_text(), "silence")
+        check("load_best_model_at_end does not affect final/" in e.log("one.0"), "silence")
 
 
 class Streamed(torch.utils.data.IterableDataset):
