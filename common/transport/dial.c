@@ -1,6 +1,7 @@
 /* Opens a stream step by step (see dial.h). */
 #include "common/transport/dial.h"
 
+#include <errno.h>
 #include <netinet/tcp.h>
 #include <string.h>
 
@@ -145,9 +146,10 @@ enum dl_rc dl_dial_wait(struct dl_dial *dial, int64_t deadline_ns, int cancel_fd
         bool has_more = dial->state == DL_DIAL_CONNECTING && dial->next_address != NULL;
         int64_t left_ms = (deadline_ns - dl_now_ns()) / DL_NS_PER_MS / (has_more ? 2 : 1);
         struct pollfd fds[] = {dl_dial_interest(dial), {.fd = cancel_fd, .events = POLLIN}};
-        bool is_ready = left_ms > 0 && poll(fds, DL_COUNT_OF(fds), (int)left_ms) > 0 && fds[1].revents == 0;
-        rc = is_ready ? DL_OK : dl_err_set(err, DL_ETIMEOUT, "no answer in time");
-        rc = !is_ready && has_more ? dl_dial_next_address(dial, err) : rc;
+        int ready = left_ms > 0 ? poll(fds, DL_COUNT_OF(fds), (int)left_ms) : 0;
+        bool goes_on = (ready > 0 && fds[1].revents == 0) || (ready < 0 && errno == EINTR);
+        rc = goes_on ? DL_OK : dl_err_set(err, DL_ETIMEOUT, "no answer in time");
+        rc = !goes_on && has_more ? dl_dial_next_address(dial, err) : rc;
     }
     dl_dial_release(dial);
     return rc;
