@@ -17,7 +17,9 @@
 /* Beside it, and in every other folder of artifacts: their index (syncer/artifacts/index.h). The line of a file begins
  * with "F" and a tab, and ends with a tab and its name. */
 #define DL_ARTIFACTS_INDEX_FILE ".index"
-#define DL_ARTIFACTS_FAILURES_FILE ".failures" /* In a local run: when a script failed, in ns, one line each. */
+/* In a local run: when a script failed, in ns, one line each. A last line without a newline is the supervisor's
+ * heartbeat. It counts as a failure once the file is not locked, since the scripts die with their supervisor. */
+#define DL_ARTIFACTS_FAILURES_FILE ".failures"
 #define DL_ARTIFACTS_RESULTS "results"
 #define DL_ARTIFACTS_LOGS "logs"
 #define DL_ARTIFACTS_CRASHES "crashes"

@@ -12,11 +12,11 @@
 #include "cli/run_folder/last_words.h"
 #include "cli/supervisor/demand.h"
 #include "cli/supervisor/endpoints.h"
+#include "cli/supervisor/failures.h"
 #include "cli/supervisor/launch.h"
 #include "cli/supervisor/listen.h"
 #include "cli/supervisor/outcome.h"
 #include "cli/supervisor/ranks.h"
-#include "common/artifacts.h"
 #include "common/clock.h"
 #include "common/env.h"
 #include "common/exit_codes.h"
@@ -278,18 +278,6 @@ static void end_strays(const struct op_supervisor *s, const struct op_child *chi
     (void)op_strays_kill((const char *const[]){run, uid, NULL});
 }
 
-/* Exports name the results that the script may have been writing. */
-static void note_failure(const struct op_supervisor *s)
-{
-    char path[OP_PATH_MAX];
-    op_rundir_path(&s->dir, "state/shard-0/" DL_ARTIFACTS_FOLDER "/" DL_ARTIFACTS_FAILURES_FILE, path);
-    FILE *file = fopen(path, "ae");
-    if (file != NULL) {
-        fprintf(file, "%lld\n", (long long)dl_wall_ns());
-        fclose(file);
-    }
-}
-
 static void on_end(struct op_supervisor *s, struct op_child *child)
 {
     int status = child->status;
@@ -320,7 +308,7 @@ static void on_end(struct op_supervisor *s, struct op_child *child)
     }
     bool is_clean = child->end == OP_END_EXIT && child->code == 0;
     if (is_trainer && !is_clean && child->code != 128 + SIGTERM) { /* That code ends an orderly leave. */
-        note_failure(s);
+        op_failures_record(s, true);
     }
     if (child->kind == OP_LEARNER) {
         s->children->tallies[child->id].ended_itself = is_clean && !was_asked;

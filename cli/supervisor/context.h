@@ -24,6 +24,7 @@ struct op_supervisor {
     /* Set at the start by supervisor.c, or under `diloco join` by guest.c. */
     struct op_rundir dir;
     int lock_fd;
+    int failures_fd; /* See failures.h; -1: not open. */
     struct op_poller *poller;
     uint32_t life;     /* How often the run was begun: 1, and one more with every resume or new lease of ids. */
     uint32_t first_id; /* The job's id of the planner's learner 0. Only `diloco join` sets it. */

@@ -14,6 +14,7 @@
 #include "cli/supervisor/display.h"
 #include "cli/supervisor/disturb.h"
 #include "cli/supervisor/endpoints.h"
+#include "cli/supervisor/failures.h"
 #include "cli/supervisor/faults.h"
 #include "cli/supervisor/finish.h"
 #include "cli/supervisor/guest.h"
@@ -68,6 +69,7 @@ static struct run *run_new(const struct op_run_options *options)
         .spec = options->spec,
         .events.fd = -1,
         .lock_fd = -1,
+        .failures_fd = -1,
         .start_ns = now_ns,
         .now_ns = now_ns,
         .demand = &run->demand,
@@ -313,6 +315,7 @@ static void turn(struct run *run)
         op_display_on_resize(s);
     }
     reap(s);
+    op_failures_record(s, false);
     op_control_turn(&run->control, s->now_ns, op_commands_answer, s);
     if (s->options->join == NULL) {
         op_children_find_ports(s);
@@ -352,6 +355,7 @@ enum dl_rc op_supervise(const struct op_run_options *options, int *exit_code, st
             wait_for_something(run);
             turn(run);
         }
+        op_failures_close(s);
         op_watch_final(s);
         op_disturb_final(s);
         op_watch_view(s);

@@ -12,7 +12,8 @@
 #include "syncer/artifacts/index.h"
 
 #define SY_WRITER_SCAN "scan" /* The writer of what a scan finds. */
-#define SY_CHANGING "it is still being written, or was when its script failed"
+#define SY_CHANGING                                                                                                    \
+    "it is still being written, or was when its script failed: write it under another name, and rename it"
 
 struct sy_folder {
     char path[PATH_MAX];

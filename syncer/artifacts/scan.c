@@ -4,6 +4,7 @@
 #include <openssl/evp.h>
 #include <signal.h>
 #include <string.h>
+#include <sys/file.h>
 
 #include "common/clock.h"
 #include "common/mem.h"
@@ -107,8 +108,10 @@ static bool may_be_cut(const struct sy_folder *folder, const struct stat *file)
     bool is_renamed = file->st_ctim.tv_sec * DL_NS_PER_SECOND + file->st_ctim.tv_nsec > modified_ns(file);
     DL_AUTO_FILE FILE *failures =
         is_renamed ? NULL : fopen(dl_path_join(folder->path, DL_ARTIFACTS_FAILURES_FILE, path), "re");
+    bool is_supervised = failures != NULL && flock(fileno(failures), LOCK_SH | LOCK_NB) != 0;
     while (failures != NULL && fgets(line, sizeof line, failures) != NULL) {
-        if (strtoull(line, NULL, 10) - (uint64_t)modified_ns(file) < (uint64_t)CUT_NS) {
+        if ((!is_supervised || strchr(line, '\n') != NULL) &&
+            strtoull(line, NULL, 10) - (uint64_t)modified_ns(file) < (uint64_t)CUT_NS) {
             return true;
         }
     }

@@ -122,6 +122,19 @@ def test_a_local_export_names_what_a_failure_may_have_cut(build):
             check(named == {"best", "new"}, said)
 
 
+def test_a_killed_run_names_what_its_script_was_saving(build):
+    with Runs(build, small_job(), lease_seconds=45) as runs:
+        said = run_locally(runs, "run", "echo the whole file > best", short_job(4000))
+        check("incomplete" not in said, said)
+        runs.launch("run", "--", "sh", "-c", 'cd "$DILOCO_RESULTS_DIR"; exec 3> best 4> new; echo part >&3; '
+                    "echo part >&4; kill -KILL $PPID; exec sleep 60", **short_job(8000))
+        runs.await_exit("run", -signal.SIGKILL)
+        said = run_locally(runs, "run", ":", short_job(8000))
+        found = tree(runs.folder / "run/final/artifacts/results")
+        check(found == {"best": b"the whole file\n", "new": b"part\n"}, found)
+        check("results/best was not stored" in said and "results/new may be incomplete" in said, said)
+
+
 def test_a_file_that_is_saved_during_its_upload_stays_whole(build):
     with Pods(build) as job:
         job.begin("pod")
