@@ -42,13 +42,12 @@ def a_job_fills_one_zone_first() -> None:
         def syncer_zone() -> str:
             return zone_of(namespace.get("pod", f"{JOB}-syncer-0"))
 
-        def grows_to(count: int, zones: set[str]) -> None:
+        def grows_to(count: int) -> dict[str, int]:
             namespace.apply(job(count - 1))
             wait(f"{count} learners run", 240, lambda: len(namespace.running(JOB)) == count, every=2)
             found = dict(collections.Counter(map(zone_of, namespace.running(JOB).values())))
             print(f"learners: {found}; syncer: {syncer_zone()}", flush=True)
-            # Karpenter can overrun a pool's limit when it launches several nodes at once.
-            check(set(found) == zones and found[home] >= 4, f"expected {zones}, with {home} full")
+            return found
 
         stack.callback(kube.kubectl, "label", "--overwrite", "node", *NODES, f"{ZONE}=test-zone")
         for node, zone in zip(NODES, ZONES):
@@ -60,8 +59,10 @@ def a_job_fills_one_zone_first() -> None:
         wait("the syncer follows the learner", 240, lambda: syncer_zone() == home, every=2)
         for zone in (start, ZONES[2]):
             offer(zone, 2, weight=50)  # By itself, Karpenter would take these first.
-        grows_to(4, {home})
-        grows_to(8, set(ZONES))
+        check(grows_to(4) == {home: 4}, "the job left a zone that had room")
+        # One at a time, since Karpenter can overrun a pool's limit when it launches several nodes at once.
+        spread = [grows_to(count) for count in range(5, 9)]
+        check(spread[-1] == {home: 4, start: 2, ZONES[2]: 2}, "the job did not fill the other zones")
         trains(namespace, 1, "with the moved syncer")
 
 
