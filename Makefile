@@ -165,7 +165,7 @@ $(BUILD)/obj/syncer/merge/%.o $(BUILD)/obj/common/tensor/codec%.o $(BUILD)/obj/w
   $(BUILD)/obj/worker/link/core/product%.o: OPTIMIZE := $(KERNEL_CFLAGS)
 
 # Most unit tests run for less time than it takes to optimize them. The exceptions compute references or simulate.
-OPTIMIZED_TESTS := adamw blas gemm guard guard_honest kernels ledger merge merge_bits model model_steps plan_seeds
+OPTIMIZED_TESTS := adamw blas gemm guard guard_honest kernels ledger merge merge_bits model model_steps
 $(call objects,$(filter-out $(OPTIMIZED_TESTS:%=tests/unit/test_%.c),$(UNIT_SRC))): OPTIMIZE := -O0 -U_FORTIFY_SOURCE -Wno-format-truncation
 
 ifneq ($(findstring clang,$(CC)),)
@@ -382,8 +382,8 @@ fuzz: $(call chosen,$(FUZZ_BIN))
 endif
 
 SEEDS ?= 100000
-sim-selftest: $(BUILD)/unit/controller_sim $(BUILD)/unit/controller_edits $(BUILD)/unit/controller_overlap $(BUILD)/unit/site_sim $(BUILD)/unit/liveness_sim $(BUILD)/unit/machines_sim
-sim sim-selftest: $(BUILD)/unit/core_sim $(BUILD)/unit/failover_sim $(BUILD)/unit/plan_seeds
+sim-selftest: $(BUILD)/unit/controller_sim $(BUILD)/unit/controller_rollout $(BUILD)/unit/controller_edits $(BUILD)/unit/controller_overlap $(BUILD)/unit/site_sim $(BUILD)/unit/liveness_sim $(BUILD)/unit/machines_sim
+sim sim-selftest: $(BUILD)/unit/core_sim $(BUILD)/unit/failover_sim $(BUILD)/unit/controller_churn
 	@tests/sim/$(if $(filter sim,$@),seeds.py --seeds $(SEEDS),selftest.py) --build $(BUILD)
 
 sanitize:

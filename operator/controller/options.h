@@ -25,7 +25,6 @@ struct op_controller_options {
     struct op_limits limits; /* All zero: op_limits_default. */
     /* Time between two requests for the status of a job's syncers; 0: 2 s, more with many jobs. */
     int64_t poll_ns;
-    uint16_t order_port; /* Where syncers take orders; 0: OP_SYNCER_PORT. */
 };
 
 #endif

@@ -423,7 +423,7 @@ static void send_order(struct op_controller *c, const struct op_pod *pod, const 
     if (order == NULL) {
         return;
     }
-    write_url("https", pod, c->options.order_port != 0 ? c->options.order_port : OP_SYNCER_PORT, name, order->url);
+    write_url("https", pod, OP_SYNCER_PORT, name, order->url);
     CURL *easy = dl_curl_new(
         &(struct dl_curl_options){.url = order->url, .token = token, .timeout_ms = ORDER_TIMEOUT_MS, .is_post = true});
     order->controller = c;

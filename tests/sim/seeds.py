@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs many seeds of the simulations on all processors: seeds.py --build DIR [--seeds 100000] [--first 1]
 
-Whole ensembles (core_sim), and the operator's planner on a cluster (plan_seeds). A seed that fails is printed with the
+Whole ensembles (core_sim), and the operator's controller on a cluster (controller_churn). A seed that fails is printed with the
 command that repeats it, cut down to the faults that it takes."""
 import argparse
 import os
@@ -10,7 +10,7 @@ import subprocess
 import sys
 import time
 
-PROGRAMS = ("core_sim", "plan_seeds")
+PROGRAMS = {"core_sim": 1, "controller_churn": 50}  # It runs one in so many of the seeds, since each takes longer.
 CHUNK = 500  # Seeds of one process: so all processors are busy until the end.
 
 
@@ -21,7 +21,8 @@ def main():
     parser.add_argument("--first", type=int, default=1)
     options = parser.parse_args()
     end = options.first + options.seeds
-    work = [(program, first, min(CHUNK, end - first)) for first in range(options.first, end, CHUNK) for program in PROGRAMS]
+    work = [(program, first, max(min(CHUNK, end - first) // thinning, 1))
+            for first in range(options.first, end, CHUNK) for program, thinning in PROGRAMS.items()]
     start, failed, done, running = time.monotonic(), 0, 0, []
     while work or running:
         while work and len(running) < len(os.sched_getaffinity(0)):

@@ -101,7 +101,6 @@ struct fake_api {
     struct fake_event *events;
     size_t event_count, event_capacity;
     uint64_t bookmarks, cuts;
-    bool pods_linger; /* A deleted pod with a grace period stays, with a deletionTimestamp, until fake_api_remove. */
     struct fake_fault faults[FAKE_API_FAULTS_MAX];
     char **requests; /* "METHOD path?query", all of them. */
     size_t request_count, request_capacity;
@@ -360,8 +359,7 @@ static inline struct fake_object *fake_changed(struct fake_api *api, struct fake
     }
     bool is_leaving = cJSON_GetObjectItemCaseSensitive(metadata, "deletionTimestamp") != NULL;
     const cJSON *finalizers = cJSON_GetObjectItemCaseSensitive(metadata, "finalizers");
-    bool lingers = api->pods_linger && strcmp(object->collection, "/api/v1/pods") == 0;
-    if (is_leaving && cJSON_GetArraySize(finalizers) == 0 && !lingers) {
+    if (is_leaving && cJSON_GetArraySize(finalizers) == 0) {
         fake_drop(api, object);
         return NULL;
     }
@@ -440,16 +438,13 @@ static inline struct fake_outcome fake_delete(struct fake_api *api, struct fake_
     cJSON *options = cJSON_Parse(body != NULL ? body : "{}");
     const cJSON *only = cJSON_GetObjectItemCaseSensitive(options, "preconditions");
     const char *uid = cJSON_GetStringValue(cJSON_GetObjectItemCaseSensitive(only, "uid"));
-    const cJSON *grace = cJSON_GetObjectItemCaseSensitive(options, "gracePeriodSeconds");
     bool is_other = uid != NULL && strcmp(uid, fake_uid(object)) != 0;
-    bool is_at_once = cJSON_IsNumber(grace) && grace->valuedouble <= 0;
     cJSON_Delete(options);
     if (is_other) {
         return (struct fake_outcome){409, NULL, "Conflict"};
     }
     cJSON *metadata = fake_metadata(object->json);
-    bool lingers = api->pods_linger && strcmp(object->collection, "/api/v1/pods") == 0 && !is_at_once;
-    if (lingers || cJSON_GetArraySize(cJSON_GetObjectItemCaseSensitive(metadata, "finalizers")) > 0) {
+    if (cJSON_GetArraySize(cJSON_GetObjectItemCaseSensitive(metadata, "finalizers")) > 0) {
         if (cJSON_GetObjectItemCaseSensitive(metadata, "deletionTimestamp") == NULL) {
             fake_set_now(metadata, "deletionTimestamp");
             fake_stamp(api, object);

@@ -1,219 +1,189 @@
 /* Tests how the controller survives restarts and upgrades, and how it names and heals failures. */
 #include "common/mem.h"
-#include "tests/unit/controller_rig.h"
+#include "tests/unit/virtual_staged.h"
 
-#define NODE "/api/v1/nodes/n1"
-#define CLAIM "/api/v1/namespaces/a/persistentvolumeclaims/state-demo-syncer-0"
+#define NODE "nodes/n1"
+#define CLAIM "persistentvolumeclaims/state-demo-syncer-0"
 #define CUSTOM(pool)                                                                                                   \
     "\"learners\":{\"max\":6,\"replicas\":1,\"pools\":[{\"name\":\"p\"," pool                                          \
     "\"template\":{\"spec\":{\"containers\":[{\"name\":\"learner\",\"image\":\"x\",\"command\":[\"x\"]}]}}}]}"
 
-static void run_job(struct world *w, const char *spec)
+static void run_job(const char *spec)
 {
-    world_start(w);
-    put_job(w, spec);
-    UNTIL(w, says(w, "phase", "Running") && count_pods(w, "learner") > 0);
-}
-
-static void restart(struct world *w)
-{
-    op_controller_free(w->controller);
-    start_controller(w);
+    begin_stage();
+    put_job(spec);
+    UNTIL(says("phase", "Running") && count_pods("learner") > 0);
 }
 
 static void test_only_edits_restart_syncers(void)
 {
-    struct world w;
-    run_job(&w, TWO_LEARNERS);
-    fake_api_patch(w.rig.api, SET, "{\"metadata\":{\"annotations\":null}}"); /* As older operators wrote it. */
-    w.options.render.syncer_image = "syncer:2";
-    restart(&w);
-    UNTIL(&w, contains(&w, SET, "syncer:2"));
-    CU_ASSERT(contains(&w, SET, "OnDelete"));
-    restart(&w);
-    fake_api_patch(w.rig.api, JOB, "{\"spec\":{\"learners\":{\"replicas\":3}}}");
-    UNTIL(&w, contains(&w, SET, "job-generation\":\"2\""));
-    CU_ASSERT(contains(&w, SET, "OnDelete"));
-    op_controller_free(w.controller);
-    fake_api_patch(w.rig.api, JOB, "{\"spec\":{\"training\":{\"tokenBudget\":2000}}}");
-    start_controller(&w);
-    UNTIL(&w, contains(&w, SET, "RollingUpdate"));
-    w.options.render.syncer_image = "syncer:3";
-    restart(&w);
-    UNTIL(&w, contains(&w, SET, "syncer:3") && contains(&w, SET, "OnDelete"));
-    fake_api_patch(w.rig.api, JOB, "{\"spec\":{\"training\":{\"tokenBudget\":3000}}}");
-    UNTIL(&w, contains(&w, SET, "RollingUpdate"));
-    CU_ASSERT_EQUAL(fake_api_requests(w.rig.api, "DELETE", NULL), 0);
-    world_stop(&w);
+    run_job(TWO_LEARNERS);
+    patch(SET, "{\"metadata\":{\"annotations\":null}}"); /* As older operators wrote it. */
+    stage.options.render.syncer_image = "syncer:2";
+    restart_operator();
+    UNTIL(contains(SET, "syncer:2"));
+    CU_ASSERT(contains(SET, "OnDelete"));
+    restart_operator();
+    patch(JOB, "{\"spec\":{\"learners\":{\"replicas\":3}}}");
+    UNTIL(contains(SET, "job-generation\":\"2\""));
+    CU_ASSERT(contains(SET, "OnDelete"));
+    stop_operator();
+    patch(JOB, "{\"spec\":{\"training\":{\"tokenBudget\":2000}}}");
+    start_operator();
+    UNTIL(contains(SET, "RollingUpdate"));
+    stage.options.render.syncer_image = "syncer:3";
+    restart_operator();
+    UNTIL(contains(SET, "syncer:3") && contains(SET, "OnDelete"));
+    patch(JOB, "{\"spec\":{\"training\":{\"tokenBudget\":3000}}}");
+    UNTIL(contains(SET, "RollingUpdate"));
+    CU_ASSERT_EQUAL(count_requests("DELETE", ""), 0);
+    end_stage();
 }
 
 static void test_unreadable_key_is_not_replaced(void)
 {
-    struct world w;
-    world_start(&w);
-    fake_api_fault(w.rig.api, (struct fake_fault){.method = "GET",
-                                                  .part = "operator-key",
-                                                  .times = -1,
-                                                  .status = 403,
-                                                  .reason = "Forbidden",
-                                                  .message = "no"});
-    put_job(&w, TWO_LEARNERS);
-    UNTIL(&w, says(&w, "Degraded", "True/KeyUnavailable"));
-    CU_ASSERT_EQUAL(fake_api_count(w.rig.api, SECRETS, NULL), 0);
-    fake_api_clear_faults(w.rig.api);
-    UNTIL(&w, count_pods(&w, "learner") == 2 && !says(&w, "Degraded", "True/KeyUnavailable"));
-    world_stop(&w);
+    begin_stage();
+    refuse("GET", "operator-key", DL_EDENIED, "no");
+    put_job(TWO_LEARNERS);
+    UNTIL(says("Degraded", "True/KeyUnavailable"));
+    CU_ASSERT_EQUAL(count_objects(SECRETS, "demo", ""), 0);
+    stop_refusing();
+    UNTIL(count_pods("learner") == 2 && !says("Degraded", "True/KeyUnavailable"));
+    end_stage();
 }
 
 static void test_undersized_syncer_is_named_and_its_claim_grows(void)
 {
-    struct world w;
-    run_job(&w, CUSTOM(""));
-    fake_api_put(w.rig.api, CLAIM, "{\"spec\":{}}");
-    w.syncer_says = "{\"phase\":\"Seeding\",\"parameters\":7000000000}";
-    UNTIL(&w, says(&w, "Degraded", "True/SyncerTooSmall"));
-    CU_ASSERT(contains(&w, JOB, "set spec.syncer.storage.size"));
-    w.syncer_says = training; /* From here on, only the saved state knows the model's size. */
-    restart(&w);
-    fake_api_fault(w.rig.api, (struct fake_fault){.method = "PATCH",
-                                                  .part = "persistentvolumeclaims",
-                                                  .times = -1,
-                                                  .status = 403,
-                                                  .reason = "Forbidden",
-                                                  .message = "no expansion"});
-    fake_api_patch(w.rig.api, JOB, "{\"spec\":{\"syncer\":{\"storage\":{\"size\":\"1Ti\"}}}}");
-    UNTIL(&w, says(&w, "Degraded", "True/VolumeResizeFailed"));
-    fake_api_clear_faults(w.rig.api);
-    fake_api_patch(w.rig.api, JOB, "{\"spec\":{\"syncer\":{\"storage\":{\"size\":\"2Ti\"}}}}");
-    UNTIL(&w, contains(&w, CLAIM, "2Ti") && says(&w, "Degraded", "True/SyncerTooSmall"));
-    UNTIL(&w, contains(&w, SET, "\"DILOCO_VOLUME_BYTES\",\"value\":\"2199023255552\""));
-    CU_ASSERT(contains(&w, SET, "20Gi") && !contains(&w, JOB, "set spec.syncer.storage.size"));
-    world_stop(&w);
+    run_job(CUSTOM(""));
+    stage.syncer_says = "{\"phase\":\"Seeding\",\"parameters\":7000000000}";
+    UNTIL(says("Degraded", "True/SyncerTooSmall"));
+    CU_ASSERT(contains(JOB, "set spec.syncer.storage.size"));
+    stage.syncer_says = training; /* From here on, only the saved state knows the model's size. */
+    restart_operator();
+    refuse("PATCH", "persistentvolumeclaims", DL_EDENIED, "no expansion");
+    patch(JOB, "{\"spec\":{\"syncer\":{\"storage\":{\"size\":\"1Ti\"}}}}");
+    UNTIL(says("Degraded", "True/VolumeResizeFailed"));
+    stop_refusing();
+    patch(JOB, "{\"spec\":{\"syncer\":{\"storage\":{\"size\":\"2Ti\"}}}}");
+    UNTIL(contains(CLAIM, "2Ti") && says("Degraded", "True/SyncerTooSmall"));
+    UNTIL(contains(SET, "\"DILOCO_VOLUME_BYTES\",\"value\":\"2199023255552\""));
+    CU_ASSERT(contains(SET, "20Gi") && !contains(JOB, "set spec.syncer.storage.size"));
+    end_stage();
 }
 
 static const struct op_autosize_caps caps = {.memory_bytes = 0x1p35, .cores = 2, .volume_bytes = 500 * 0x1p30};
 
 static void test_syncers_are_sized_once_for_the_reported_model(void)
 {
-    struct world w;
-    world_start(&w);
-    w.options.render.caps = caps;
-    restart(&w);
-    put_job(&w, CUSTOM(""));
-    UNTIL(&w, says(&w, "phase", "Running") && contains(&w, SET, "\"DILOCO_PARAMETERS_MAX\",\"value\":\"2000000\""));
-    fake_api_put(w.rig.api, CLAIM, "{\"spec\":{}}");
-    w.options.render.syncer_image = "syncer:2"; /* After an upgrade, only edits would restart the syncers. */
-    restart(&w);
-    UNTIL(&w, contains(&w, SET, "syncer:2") && contains(&w, SET, "OnDelete"));
-    w.syncer_says = "{\"phase\":\"WaitingForLearners\",\"parameters\":1000000000}";
-    UNTIL(&w, contains(&w, SET, "\"DILOCO_PARAMETERS_MAX\",\"value\":\"1000000000\"") && contains(&w, CLAIM, "Gi"));
-    CU_ASSERT(contains(&w, SET, "RollingUpdate") && contains(&w, SET, "2000m"));
-    UNTIL(&w, contains(&w, JOB, "sizedFor\\\":1000000000"));
-    CU_ASSERT_FALSE(contains(&w, JOB, "SyncerTooSmall"));
+    begin_stage();
+    stage.options.render.caps = caps;
+    restart_operator();
+    put_job(CUSTOM(""));
+    UNTIL(says("phase", "Running") && contains(SET, "\"DILOCO_PARAMETERS_MAX\",\"value\":\"2000000\""));
+    stage.options.render.syncer_image = "syncer:2"; /* After an upgrade, only edits would restart the syncers. */
+    restart_operator();
+    UNTIL(contains(SET, "syncer:2") && contains(SET, "OnDelete"));
+    stage.syncer_says = "{\"phase\":\"WaitingForLearners\",\"parameters\":1000000000}";
+    UNTIL(contains(SET, "\"DILOCO_PARAMETERS_MAX\",\"value\":\"1000000000\"") && contains(CLAIM, "Gi"));
+    CU_ASSERT(contains(SET, "RollingUpdate") && contains(SET, "2000m"));
+    UNTIL(contains(JOB, "sizedFor\\\":1000000000"));
+    CU_ASSERT_FALSE(contains(JOB, "SyncerTooSmall"));
 
-    w.syncer_says = training; /* From here on, only the saved state knows the model's size. */
-    w.options.render.caps.memory_bytes = 0x1p32;
-    restart(&w);
-    UNTIL(&w, says(&w, "Degraded", "True/SyncerTooSmall") && contains(&w, SET, "4096Mi"));
-    CU_ASSERT(contains(&w, JOB, "spec.syncer.shards: 4") && contains(&w, SET, "OnDelete"));
-    world_stop(&w);
+    stage.syncer_says = training; /* From here on, only the saved state knows the model's size. */
+    stage.options.render.caps.memory_bytes = 0x1p32;
+    restart_operator();
+    UNTIL(says("Degraded", "True/SyncerTooSmall") && contains(SET, "4096Mi"));
+    CU_ASSERT(contains(JOB, "spec.syncer.shards: 4") && contains(SET, "OnDelete"));
+    end_stage();
 }
 
 /* Makes the job look as the previous version left it, and starts this version with the same images. */
-static void upgrade(struct world *w, const char *saved, const char *memory)
+static void upgrade(const char *saved, const char *memory)
 {
     char text[1024];
-    op_controller_free(w->controller);
+    stop_operator();
     struct dl_spec *spec = NULL;
     struct dl_err err;
-    DL_AUTO_JSON cJSON *job = fake_api_get(w->rig.api, JOB);
-    DL_AUTO_FREE char *manifest = cJSON_PrintUnformatted(job);
+    DL_AUTO_FREE char *manifest = cJSON_PrintUnformatted(job()->json);
     CU_ASSERT_EQUAL_FATAL(dl_spec_parse_stored(manifest, strlen(manifest), "the job", &spec, &err), DL_OK);
     const struct op_render render = {.spec = spec,
-                                     .job_uid = dl_json_text(dl_json_member(job, "metadata"), "uid", ""),
-                                     .options = &w->options.render};
+                                     .job_uid = dl_json_text(dl_json_member(job()->json, "metadata"), "uid", ""),
+                                     .options = &stage.options.render};
     unsigned long long digest = op_syncer_template_digest(&render);
     dl_spec_free(spec);
     snprintf(text, sizeof text,
              "{\"metadata\":{\"annotations\":{\"" OP_ANNOTATION_TEMPLATE "\":\"%016llx\"}},\"spec\":{\"template\":{"
              "\"spec\":{\"containers\":[{\"name\":\"syncer\",\"resources\":{\"requests\":{\"memory\":\"%s\"}}}]}}}}",
              digest, memory);
-    fake_api_patch(w->rig.api, SET, text);
+    patch(SET, text);
     snprintf(text, sizeof text, "{\"status\":{\"syncer\":{\"round\":9},\"controllerState\":\"%s\"}}", saved);
-    fake_api_patch(w->rig.api, JOB, text);
-    start_controller(w);
-    UNTIL(w, contains(w, SET, "OnDelete") && contains(w, SET, "DILOCO_SHARD") && contains(w, JOB, "memoryMi"));
+    patch(JOB, text);
+    start_operator();
+    UNTIL(contains(SET, "OnDelete") && contains(SET, "DILOCO_SHARD") && contains(JOB, "memoryMi"));
 }
 
 static void test_an_upgrade_shrinks_and_restarts_nothing(void)
 {
-    struct world w;
-    world_start(&w);
-    w.options.render.caps = caps;
-    w.syncer_says = "{\"phase\":\"Training\",\"round\":9,\"parameters\":1000000000}";
-    restart(&w);
-    put_job(&w, CUSTOM(""));
-    UNTIL(&w, contains(&w, SET, "2000m") && contains(&w, JOB, "sizedFor\\\":1000000000"));
-    upgrade(&w, "{\\\"sizing\\\":true,\\\"sizedFor\\\":1000000000,\\\"volumeGi\\\":98}", "25Gi");
-    CU_ASSERT(contains(&w, SET, "25600Mi") && contains(&w, JOB, "volumeGi\\\":98") &&
-              contains(&w, JOB, "outputGi\\\":98"));
-    CU_ASSERT_FALSE(contains(&w, JOB, "SyncerTooSmall"));
-    world_stop(&w);
+    begin_stage();
+    stage.options.render.caps = caps;
+    stage.syncer_says = "{\"phase\":\"Training\",\"round\":9,\"parameters\":1000000000}";
+    restart_operator();
+    put_job(CUSTOM(""));
+    UNTIL(contains(SET, "2000m") && contains(JOB, "sizedFor\\\":1000000000"));
+    upgrade("{\\\"sizing\\\":true,\\\"sizedFor\\\":1000000000,\\\"volumeGi\\\":98}", "25Gi");
+    CU_ASSERT(contains(SET, "25600Mi") && contains(JOB, "volumeGi\\\":98") && contains(JOB, "outputGi\\\":98"));
+    CU_ASSERT_FALSE(contains(JOB, "SyncerTooSmall"));
+    end_stage();
 
-    world_start(&w); /* The default volume used to be enough for this model. */
-    w.options.render.caps = caps;
-    restart(&w);
-    put_job(&w, CUSTOM("") ",\"syncer\":{\"template\":{\"spec\":{\"containers\":[{\"name\":\"syncer\",\"resources\":{"
-                           "\"requests\":{\"memory\":\"4Gi\"}}}]}}}");
-    UNTIL(&w, says(&w, "phase", "Running"));
-    w.syncer_says = "{\"phase\":\"Training\",\"round\":9,\"parameters\":200000000}";
-    upgrade(&w, "{\\\"sizing\\\":true,\\\"sizedFor\\\":0,\\\"parameters\\\":200000000}", "4Gi");
-    UNTIL(&w, contains(&w, JOB, "parameters\\\":200000000"));
-    CU_ASSERT_FALSE(contains(&w, SET, OP_ANNOTATION_SIZED_FOR) || contains(&w, JOB, "SyncerTooSmall"));
-    world_stop(&w);
+    begin_stage(); /* The default volume used to be enough for this model. */
+    stage.options.render.caps = caps;
+    restart_operator();
+    put_job(CUSTOM("") ",\"syncer\":{\"template\":{\"spec\":{\"containers\":[{\"name\":\"syncer\",\"resources\":{"
+                       "\"requests\":{\"memory\":\"4Gi\"}}}]}}}");
+    UNTIL(says("phase", "Running"));
+    stage.syncer_says = "{\"phase\":\"Training\",\"round\":9,\"parameters\":200000000}";
+    upgrade("{\\\"sizing\\\":true,\\\"sizedFor\\\":0,\\\"parameters\\\":200000000}", "4Gi");
+    UNTIL(contains(JOB, "parameters\\\":200000000"));
+    CU_ASSERT_FALSE(contains(SET, OP_ANNOTATION_SIZED_FOR) || contains(JOB, "SyncerTooSmall"));
+    end_stage();
 }
 
 static void test_older_jobs_are_not_sized(void)
 {
-    struct world w;
-    run_job(&w, CUSTOM(""));
-    fake_api_patch(w.rig.api, JOB, "{\"status\":{\"controllerState\":\"{}\"}}");
-    w.options.render.caps = caps;
-    w.options.render.syncer_image = "syncer:2";
-    w.syncer_says = "{\"phase\":\"Training\",\"parameters\":1000000000}";
-    restart(&w);
-    UNTIL(&w, says(&w, "Degraded", "True/SyncerTooSmall") && contains(&w, SET, "syncer:2"));
-    CU_ASSERT(contains(&w, SET, "\"64Mi\"") && !contains(&w, SET, "DILOCO_PARAMETERS_MAX"));
-    world_stop(&w);
+    run_job(CUSTOM(""));
+    patch(JOB, "{\"status\":{\"controllerState\":\"{}\"}}");
+    stage.options.render.caps = caps;
+    stage.options.render.syncer_image = "syncer:2";
+    stage.syncer_says = "{\"phase\":\"Training\",\"parameters\":1000000000}";
+    restart_operator();
+    UNTIL(says("Degraded", "True/SyncerTooSmall") && contains(SET, "syncer:2"));
+    CU_ASSERT(contains(SET, "\"64Mi\"") && !contains(SET, "DILOCO_PARAMETERS_MAX"));
+    end_stage();
 }
 
 static void test_syncer_leaves_only_a_node_that_is_off(void)
 {
-    struct world w;
-    run_job(&w, CUSTOM(""));
-    fake_api_put(w.rig.api, NODE, "{\"status\":{\"conditions\":[{\"type\":\"Ready\",\"status\":\"Unknown\"}]}}");
-    UNTIL(&w, says(&w, "Degraded", "True/SyncerNodeLost"));
-    CU_ASSERT(contains(&w, JOB, "kubectl taint node n1 node.kubernetes.io/out-of-service"));
-    CU_ASSERT_EQUAL(fake_api_requests(w.rig.api, "DELETE", "demo-syncer-0"), 0);
-    fake_api_patch(w.rig.api, NODE,
-                   "{\"spec\":{\"taints\":[{\"key\":\"node.cloudprovider.kubernetes.io/shutdown\"}]}}");
-    UNTIL(&w, fake_api_requests(w.rig.api, "DELETE", "demo-syncer-0") > 0);
-    world_stop(&w);
+    run_job(CUSTOM(""));
+    patch(NODE, "{\"status\":{\"conditions\":[{\"type\":\"Ready\",\"status\":\"Unknown\"}]}}");
+    UNTIL(says("Degraded", "True/SyncerNodeLost"));
+    CU_ASSERT(contains(JOB, "kubectl taint node n1 node.kubernetes.io/out-of-service"));
+    CU_ASSERT_EQUAL(count_requests("DELETE", "demo-syncer-0"), 0);
+    patch(NODE, "{\"spec\":{\"taints\":[{\"key\":\"node.cloudprovider.kubernetes.io/shutdown\"}]}}");
+    UNTIL(count_requests("DELETE", "demo-syncer-0") > 0);
+    end_stage();
 }
 
-/* The rig puts every pod on n1, as a scheduler may if the pod tolerates all taints. */
+/* Every pod is placed on n1, as it may be if it tolerates all taints. */
 static void test_learner_leaves_a_terminating_node(void)
 {
-    struct world w;
-    run_job(&w, CUSTOM(""));
-    UNTIL(&w, contains(&w, PODS "/demo-learner-0-1", "Running"));
-    fake_api_put(w.rig.api, NODE,
-                 "{\"spec\":{\"taints\":[{\"key\":\"aws-node-termination-handler/spot-itn\"}]},"
-                 "\"status\":{\"conditions\":[{\"type\":\"Ready\",\"status\":\"True\"}]}}");
-    UNTIL(&w, count_if(&w, EVENTS, is_event, "NodeTerminating: demo-learner-0-1 ") == 1);
-    UNTIL(&w, !has_pod(&w, "demo-learner-0-1") && count_pods(&w, "learner") == 1);
-    CU_ASSERT_EQUAL(fake_api_requests(w.rig.api, "DELETE", "demo-syncer-0"), 0);
-    world_stop(&w);
+    run_job(CUSTOM(""));
+    UNTIL(contains(PODS "/demo-learner-0-1", "Running"));
+    patch(NODE, "{\"spec\":{\"taints\":[{\"key\":\"aws-node-termination-handler/spot-itn\"}]},"
+                "\"status\":{\"conditions\":[{\"type\":\"Ready\",\"status\":\"True\"}]}}");
+    UNTIL(count_events("NodeTerminating: demo-learner-0-1 ") == 1);
+    UNTIL(!has_pod("demo-learner-0-1") && count_pods("learner") == 1);
+    CU_ASSERT_EQUAL(count_requests("DELETE", "demo-syncer-0"), 0);
+    end_stage();
 }
 
 #define INIT_FAILED(phase, restarts)                                                                                   \
@@ -224,22 +194,21 @@ static void test_learner_leaves_a_terminating_node(void)
 
 static void fail_init_until_given_up(const char *spec, const char *rank, const char *status)
 {
-    struct world w;
-    run_job(&w, spec);
+    run_job(spec);
     /* If these pods seemed to have run for long, the operator would rightly forget the earlier crashes. */
-    w.worker_status = "{\"spec\":{\"nodeName\":\"n1\"},\"status\":{\"phase\":\"Pending\"}}";
+    stage.worker_status = "{\"spec\":{\"nodeName\":\"n1\"},\"status\":{\"phase\":\"Pending\"}}";
     for (int incarnation = 1; incarnation <= 7; incarnation++) {
         char path[128];
         snprintf(path, sizeof path, PODS "/demo-learner-0-%d%s", incarnation, rank);
-        UNTIL(&w, contains(&w, path, "\"phase\""));
-        let_pass(&w, 100 * DL_NS_PER_MS); /* The outcome must not depend on the operator missing this state. */
-        CU_ASSERT(incarnation <= 3 || contains(&w, path, "matchFields"));
-        fake_api_patch(w.rig.api, path, status);
+        UNTIL(contains(path, "\"phase\""));
+        pass_seconds(1); /* The outcome must not depend on the operator missing this state. */
+        CU_ASSERT(incarnation <= 3 || contains(path, "matchFields"));
+        patch(path, status);
     }
-    UNTIL(&w, says(&w, "Failed", "True/CrashLoop"));
-    CU_ASSERT(contains(&w, JOB, "ended with 2: init container download: no such bucket"));
-    UNTIL(&w, count_if(&w, EVENTS, is_event, "CrashLoop: demo-learner-0-") > 0);
-    world_stop(&w);
+    UNTIL(says("Failed", "True/CrashLoop"));
+    CU_ASSERT(contains(JOB, "ended with 2: init container download: no such bucket"));
+    UNTIL(count_events("CrashLoop: demo-learner-0-") > 0);
+    end_stage();
 }
 
 static void test_failing_init_container_fails_the_job(void)

@@ -1,5 +1,5 @@
-/* Tests a script that never joins against the fake API server, from its pods' status to the job's. */
-#include "tests/unit/controller_rig.h"
+/* Tests a script that never joins in the virtual cluster, from its pods' status to the job's. */
+#include "tests/unit/virtual_staged.h"
 
 #define SCRIPT                                                                                                         \
     "\"learners\":{\"replicas\":1,\"pools\":[{\"name\":\"p\",\"template\":{\"spec\":{\"containers\":[{"                \
@@ -8,13 +8,12 @@
 
 static void test_a_blocked_script_is_restarted_at_the_templates_limit(void)
 {
-    struct world w;
-    world_start(&w);
-    w.syncer_says = "{\"job\":\"demo\",\"phase\":\"WaitingForLearners\",\"learners\":[]}";
-    put_job(&w, SCRIPT);
-    UNTIL(&w, has_pod(&w, "demo-learner-0-2"));
-    UNTIL(&w, count_if(&w, EVENTS, is_event, "NotJoined: demo-learner-0-1") == 1);
-    world_stop(&w);
+    begin_stage();
+    stage.syncer_says = "{\"job\":\"demo\",\"phase\":\"WaitingForLearners\",\"learners\":[]}";
+    put_job(SCRIPT);
+    UNTIL(has_pod("demo-learner-0-2"));
+    UNTIL(count_events("NotJoined: demo-learner-0-1") == 1);
+    end_stage();
 }
 
 UNIT_MAIN("controller_join", {"a blocked script is restarted at the template's limit",

@@ -2,12 +2,12 @@
  * stands in the way. */
 #include "common/mem.h"
 #include "operator/reconcile/admission.h"
-#include "tests/unit/controller_rig.h"
+#include "tests/unit/virtual_staged.h"
 
-#define CLAIMS "/api/v1/namespaces/a/persistentvolumeclaims"
+#define CLAIMS "persistentvolumeclaims"
 #define STATE CLAIMS "/state-demo-syncer-0"
 #define SYNCER PODS "/demo-syncer-0"
-#define ROUTE "/apis/gateway.networking.k8s.io/v1/namespaces/a/httproutes/demo-public"
+#define ROUTE "httproutes/demo-public"
 #define CUSTOM(image, pool)                                                                                            \
     "\"learners\":{\"replicas\":2,\"pools\":[{\"name\":\"p\"," pool "\"template\":{\"spec\":{\"containers\":[{"        \
     "\"name\":\"learner\",\"image\":\"" image "\",\"command\":[\"x\"]}]}}}]}"
@@ -19,22 +19,24 @@
 #define BELOW_RANGE "pods is forbidden: minimum memory usage per Container is 128Mi, but request is 64Mi"
 
 /* Like UNTIL, while the StatefulSet's controller creates nothing. */
-#define UNTIL_WITHOUT_SET(w, condition) CU_ASSERT(RIG_UNTIL(&(w)->rig, (run_pods(w), (condition))))
+#define UNTIL_WITHOUT_SET(condition)                                                                                   \
+    do {                                                                                                               \
+        world.is_set_stuck = true;                                                                                     \
+        UNTIL(condition);                                                                                              \
+        world.is_set_stuck = false;                                                                                    \
+    } while (0)
 
-static void run_job(struct world *w, const char *spec)
+static void run_job(const char *spec)
 {
-    world_start(w);
-    put_job(w, spec);
-    UNTIL(w, says(w, "phase", "Running") && contains(w, PODS "/demo-learner-0-1", "Running") &&
-                 contains(w, PODS "/demo-learner-1-1", "Running"));
+    begin_stage();
+    put_job(spec);
+    UNTIL(says("phase", "Running") && contains(PODS "/demo-learner-0-1", "Running") &&
+          contains(PODS "/demo-learner-1-1", "Running"));
 }
 
-static void reject_dry_runs(struct world *w, const char *message)
+static void reject_dry_runs(const char *message)
 {
-    fake_api_clear_faults(w->rig.api);
-    fake_api_fault(
-        w->rig.api,
-        (struct fake_fault){.part = "dryRun", .times = -1, .status = 403, .reason = "Forbidden", .message = message});
+    refuse("DRY_RUN", "", DL_EDENIED, message);
 }
 
 static void test_admission_messages(void)
@@ -50,133 +52,116 @@ static void test_admission_messages(void)
 
 static void test_a_learner_gives_its_quota_to_the_syncer(void)
 {
-    struct world w;
-    run_job(&w, CUSTOM("x", ""));
-    reject_dry_runs(&w, QUOTA("300Gi"));
-    fake_api_remove(w.rig.api, SYNCER);
-    UNTIL_WITHOUT_SET(&w, says(&w, "Degraded", "True/QuotaExceeded"));
-    CU_ASSERT_EQUAL(fake_api_requests(w.rig.api, "DELETE", NULL), 0); /* It would not fit even alone. */
-    reject_dry_runs(&w, QUOTA("300Mi"));
-    UNTIL_WITHOUT_SET(&w, count_pods(&w, "learner") < 2);
-    fake_api_clear_faults(w.rig.api);
-    UNTIL_WITHOUT_SET(&w, contains(&w, SET, "admitted-at"));
-    CU_ASSERT_FALSE(has_pod(&w, "demo-learner-1-2"));
-    UNTIL(&w, has_pod(&w, "demo-learner-1-2"));
-    world_stop(&w);
+    run_job(CUSTOM("x", ""));
+    reject_dry_runs(QUOTA("300Gi"));
+    erase(existing(SYNCER));
+    UNTIL_WITHOUT_SET(says("Degraded", "True/QuotaExceeded"));
+    CU_ASSERT_EQUAL(count_requests("DELETE", ""), 0); /* It would not fit even alone. */
+    reject_dry_runs(QUOTA("300Mi"));
+    UNTIL_WITHOUT_SET(count_pods("learner") < 2);
+    stop_refusing();
+    UNTIL_WITHOUT_SET(contains(SET, "admitted-at"));
+    CU_ASSERT_FALSE(has_pod("demo-learner-1-2"));
+    UNTIL(has_pod("demo-learner-1-2"));
+    end_stage();
 }
 
-static bool answer_as_limit_range(void *context, struct fake_conn *conn, const struct fake_request *request)
-{
-    if (strcmp(request->method, "POST") == 0 && strcmp(request->path, PODS) == 0 &&
-        strstr(request->body, "\"memory\":\"64Mi\"") != NULL) {
-        return fake_answer_status(conn, 403, "Forbidden", BELOW_RANGE, 0);
-    }
-    return answer_for_syncers(context, conn, request);
-}
+static const struct refusal limit_range = {"", "/pods", DL_EDENIED, BELOW_RANGE, "\"memory\":\"64Mi\""};
 
-static void finish(struct world *w)
+static void finish(void)
 {
-    w->syncer_says = succeeded;
-    w->workers_leave = true;
-    UNTIL(w, says(w, "phase", "Succeeded"));
+    stage.syncer_says = succeeded;
+    stage.workers_leave = true;
+    UNTIL(says("phase", "Succeeded"));
 }
 
 static void test_default_requests_yield_to_a_limit_range(void)
 {
-    struct world w;
-    world_start(&w);
-    w.rig.api->hook = answer_as_limit_range;
-    put_job(&w, CUSTOM("x", ""));
-    UNTIL_WITHOUT_SET(&w, contains(&w, JOB, "limitRange\\\":6") && !contains(&w, SET, "64Mi"));
-    UNTIL(&w, count_pods(&w, "learner") == 2 && says(&w, "phase", "Running"));
-    CU_ASSERT(contains(&w, SET, "100m"));
-    restart_operator(&w);
-    size_t applies = fake_api_requests(w.rig.api, "PATCH", "statefulsets");
-    UNTIL(&w, fake_api_requests(w.rig.api, "PATCH", "statefulsets") > applies);
-    CU_ASSERT_FALSE(contains(&w, SET, "64Mi"));
-    finish(&w);
-    world_stop(&w);
+    begin_stage();
+    stage.refusal = limit_range;
+    put_job(CUSTOM("x", ""));
+    UNTIL_WITHOUT_SET(contains(JOB, "limitRange\\\":6") && !contains(SET, "64Mi"));
+    UNTIL(count_pods("learner") == 2 && says("phase", "Running"));
+    CU_ASSERT(contains(SET, "100m"));
+    restart_operator();
+    size_t applies = count_requests("PATCH", "statefulsets");
+    UNTIL(count_requests("PATCH", "statefulsets") > applies);
+    CU_ASSERT_FALSE(contains(SET, "64Mi"));
+    finish();
+    end_stage();
 }
 
 static void test_readers_fit_a_limit_range(void)
 {
-    struct world w;
-    world_start(&w);
-    w.rig.api->hook = answer_as_limit_range;
-    put_job(&w, CUSTOM("x", "") ",\"syncer\":{\"template\":{\"spec\":{\"containers\":[{\"name\":\"syncer\","
-                                "\"resources\":{\"requests\":{\"memory\":\"128Mi\"}}}]}}}");
-    UNTIL(&w, count_pods(&w, "learner") == 2 && says(&w, "phase", "Running"));
-    finish(&w);
-    world_stop(&w);
+    begin_stage();
+    stage.refusal = limit_range;
+    put_job(CUSTOM("x", "") ",\"syncer\":{\"template\":{\"spec\":{\"containers\":[{\"name\":\"syncer\","
+                            "\"resources\":{\"requests\":{\"memory\":\"128Mi\"}}}]}}}");
+    UNTIL(count_pods("learner") == 2 && says("phase", "Running"));
+    finish();
+    end_stage();
 }
 
 static void test_pods_that_never_ran_follow_the_template(void)
 {
-    struct world w;
-    run_job(&w, CUSTOM("x", ""));
-    w.worker_status = PENDING;
-    fake_api_remove(w.rig.api, PODS "/demo-learner-1-1");
-    UNTIL(&w, contains(&w, PODS "/demo-learner-1-2", "Pending"));
-    w.worker_status = NULL;
-    fake_api_patch(w.rig.api, JOB, EDIT(CUSTOM("corrected", "")));
-    UNTIL(&w, contains(&w, PODS "/demo-learner-1-3", "corrected") && !has_pod(&w, "demo-learner-1-2"));
-    CU_ASSERT(has_pod(&w, "demo-learner-0-1"));
+    run_job(CUSTOM("x", ""));
+    stage.worker_status = PENDING;
+    erase(existing(PODS "/demo-learner-1-1"));
+    UNTIL(contains(PODS "/demo-learner-1-2", "Pending"));
+    stage.worker_status = NULL;
+    patch(JOB, EDIT(CUSTOM("corrected", "")));
+    UNTIL(contains(PODS "/demo-learner-1-3", "corrected") && !has_pod("demo-learner-1-2"));
+    CU_ASSERT(has_pod("demo-learner-0-1"));
 
-    fake_api_patch(
-        w.rig.api, SYNCER,
-        "{\"metadata\":{\"creationTimestamp\":\"2020-01-01T00:00:00Z\",\"labels\":{"
-        "\"controller-revision-hash\":\"old\"}},\"status\":{\"phase\":\"Pending\",\"containerStatuses\":[]}}");
-    fake_api_patch(w.rig.api, SET, "{\"status\":{\"updateRevision\":\"new\"}}");
-    UNTIL(&w, fake_api_requests(w.rig.api, "DELETE", "demo-syncer-0") > 0);
-    world_stop(&w);
+    patch(SYNCER,
+          "{\"metadata\":{\"creationTimestamp\":\"2020-01-01T00:00:00Z\",\"labels\":{"
+          "\"controller-revision-hash\":\"old\"}},\"status\":{\"phase\":\"Pending\",\"containerStatuses\":[]}}");
+    patch(SET, "{\"status\":{\"updateRevision\":\"new\"}}");
+    UNTIL(count_requests("DELETE", "demo-syncer-0") > 0);
+    end_stage();
 }
 
 static void test_a_replaced_claim_is_expanded(void)
 {
-    struct world w;
-    run_job(&w, CUSTOM("x", ""));
-    fake_api_put(w.rig.api, STATE, "{\"spec\":{}}");
-    fake_api_put(w.rig.api, CLAIMS "/demo-output", "{\"spec\":{}}"); /* A missing one would cause a retry. */
-    fake_api_patch(w.rig.api, JOB, EDIT("\"syncer\":{\"storage\":{\"size\":\"50Gi\"}}"));
-    UNTIL(&w, contains(&w, STATE, "50Gi") && contains(&w, CLAIMS "/demo-output", "50Gi"));
-    fake_api_put(w.rig.api, STATE, "{\"spec\":{}}");
-    fake_api_remove(w.rig.api, SYNCER);
-    UNTIL(&w, contains(&w, STATE, "50Gi"));
-    world_stop(&w);
+    run_job(CUSTOM("x", ""));
+    create(&op_res_claims, "demo-output", json_of("{'spec':{}}")); /* A missing one would cause a retry. */
+    patch(JOB, EDIT("\"syncer\":{\"storage\":{\"size\":\"50Gi\"}}"));
+    UNTIL(contains(STATE, "50Gi") && contains(CLAIMS "/demo-output", "50Gi"));
+    erase(existing(STATE));
+    erase(existing(SYNCER));
+    UNTIL(contains(STATE, "50Gi"));
+    end_stage();
 }
 
 static void test_no_output_claim_before_the_class_has_worked(void)
 {
-    struct world w;
-    world_start(&w);
-    put_job(&w, TWO_LEARNERS);
-    UNTIL_WITHOUT_SET(&w, is_there(&w, SET) && fake_api_requests(w.rig.api, "POST", "dryRun") > 0);
-    CU_ASSERT(fake_api_count(w.rig.api, CLAIMS, NULL) == 0 && count_pods(&w, "evaluator") == 0);
-    UNTIL(&w, is_there(&w, CLAIMS "/demo-output") && count_pods(&w, "evaluator") == 1);
-    CU_ASSERT(contains(&w, "/apis/policy/v1/namespaces/a/poddisruptionbudgets/demo-syncer", "AlwaysAllow"));
-    world_stop(&w);
+    begin_stage();
+    put_job(TWO_LEARNERS);
+    UNTIL_WITHOUT_SET(is_there(SET) && count_requests("DRY_RUN", "") > 0);
+    CU_ASSERT(count_objects(CLAIMS, "demo", "") == 0 && count_pods("evaluator") == 0);
+    UNTIL(is_there(CLAIMS "/demo-output") && count_pods("evaluator") == 1);
+    CU_ASSERT(contains("poddisruptionbudgets/demo-syncer", "AlwaysAllow"));
+    end_stage();
 }
 
 static void test_a_changed_key_is_named_with_a_way_out(void)
 {
-    struct world w;
-    run_job(&w, CUSTOM("x", ""));
-    UNTIL(&w, contains(&w, JOB, "keyId") && !contains(&w, JOB, "keyId\\\":\\\"\\\""));
-    fake_api_remove(w.rig.api, "/api/v1/namespaces/diloco-system/secrets/operator-key");
-    restart_operator(&w);
-    UNTIL(&w, says(&w, "Degraded", "True/KeyChanged"));
+    run_job(CUSTOM("x", ""));
+    UNTIL(contains(JOB, "keyId") && !contains(JOB, "keyId\\\":\\\"\\\""));
+    erase(existing("secrets/operator-key"));
+    restart_operator();
+    UNTIL(says("Degraded", "True/KeyChanged"));
     char message[256], secret[128];
-    look(&w, "message", message);
+    look("message", message);
     const char *name = strstr(message, "demo-token-");
     CU_ASSERT_PTR_NOT_NULL_FATAL(name);
     snprintf(secret, sizeof secret, SECRETS "/%.*s", (int)strcspn(name, "`"), name);
-    fake_api_patch(w.rig.api, JOB, EDIT("\"suspend\":true"));
-    UNTIL(&w, says(&w, "phase", "Suspended"));
-    CU_ASSERT(fake_api_remove(w.rig.api, secret));
-    fake_api_patch(w.rig.api, JOB, EDIT("\"suspend\":false"));
-    UNTIL(&w, is_there(&w, secret) && count_pods(&w, "learner") == 2 && says(&w, "phase", "Running") &&
-                  !contains(&w, JOB, "KeyChanged"));
-    world_stop(&w);
+    patch(JOB, EDIT("\"suspend\":true"));
+    UNTIL(says("phase", "Suspended"));
+    erase(existing(secret));
+    patch(JOB, EDIT("\"suspend\":false"));
+    UNTIL(is_there(secret) && count_pods("learner") == 2 && says("phase", "Running") && !contains(JOB, "KeyChanged"));
+    end_stage();
 }
 
 #define ROUTE_STATUS(status)                                                                                           \
@@ -185,67 +170,62 @@ static void test_a_changed_key_is_named_with_a_way_out(void)
 
 static void test_a_rejected_route_is_not_published(void)
 {
-    struct world w;
-    run_job(&w, CUSTOM("x", "") ",\"syncer\":{\"expose\":{\"type\":\"Gateway\",\"host\":\"h\",\"gateway\":\"a/b\"}}");
-    UNTIL(&w, fake_api_patch(w.rig.api, ROUTE, ROUTE_STATUS("False")));
-    UNTIL(&w, says(&w, "Degraded", "True/ExposeFailed"));
-    CU_ASSERT(contains(&w, JOB, "NotAllowedByListeners") && !contains(&w, JOB, "https://h"));
-    fake_api_patch(w.rig.api, ROUTE, ROUTE_STATUS("True"));
-    UNTIL(&w, contains(&w, JOB, "https://h") && !contains(&w, JOB, "ExposeFailed"));
-    world_stop(&w);
+    run_job(CUSTOM("x", "") ",\"syncer\":{\"expose\":{\"type\":\"Gateway\",\"host\":\"h\",\"gateway\":\"a/b\"}}");
+    UNTIL(is_there(ROUTE));
+    patch(ROUTE, ROUTE_STATUS("False"));
+    UNTIL(says("Degraded", "True/ExposeFailed"));
+    CU_ASSERT(contains(JOB, "NotAllowedByListeners") && !contains(JOB, "https://h"));
+    patch(ROUTE, ROUTE_STATUS("True"));
+    UNTIL(contains(JOB, "https://h") && !contains(JOB, "ExposeFailed"));
+    end_stage();
 }
 
 static void test_a_restart_in_place_is_an_event(void)
 {
-    struct world w;
-    run_job(&w, CUSTOM("x", ""));
-    fake_api_patch(w.rig.api, PODS "/demo-learner-1-1",
-                   "{\"status\":{\"containerStatuses\":[{\"restartCount\":1,\"state\":{\"running\":{}},\"lastState\":{"
-                   "\"terminated\":{\"exitCode\":4,\"message\":\"a stack\\nlearner 1 is hung\"}}}]}}");
-    UNTIL(&w, count_if(&w, EVENTS, is_event, "Restarted: demo-learner-1-1 ended with 4: learner 1 is hung") == 1);
-    world_stop(&w);
+    run_job(CUSTOM("x", ""));
+    patch(PODS "/demo-learner-1-1",
+          "{\"status\":{\"containerStatuses\":[{\"restartCount\":1,\"state\":{\"running\":{}},\"lastState\":{"
+          "\"terminated\":{\"exitCode\":4,\"message\":\"a stack\\nlearner 1 is hung\"}}}]}}");
+    UNTIL(count_events("Restarted: demo-learner-1-1 ended with 4: learner 1 is hung") == 1);
+    end_stage();
 }
 
-static bool has_metric(struct world *w, const char *series)
+static bool has_metric(const char *series)
 {
     struct dl_metrics metrics;
     struct dl_buf out;
     dl_buf_init(&out, 1 << 20);
     dl_metrics_begin(&metrics, &out);
-    op_controller_metrics(w->controller, &metrics);
+    op_controller_metrics(controller, &metrics);
     DL_AUTO_FREE char *text = dl_buf_take(&out);
     return text != NULL && strstr(text, series) != NULL;
 }
 
 static void test_a_dead_syncer_is_visible(void)
 {
-    struct world w;
-    run_job(&w, CUSTOM("x", ""));
-    w.syncer_says = "{\"phase\":\"Training\",\"fragments\":[{}],\"tokensMerged\":5,\"tokensLost\":0}";
-    UNTIL(&w, contains(&w, JOB, "\"mergedShare\":\"1.000\""));
-    CU_ASSERT_FALSE(has_metric(&w, "diloco_job_syncer_down{"));
-    fake_api_put(w.rig.api, "/api/v1/nodes/n1", "{}");
-    fake_api_patch(w.rig.api, SYNCER, "{\"status\":{\"conditions\":[]}}");
-    UNTIL(&w, says(&w, "Degraded", "True/SyncerNodeLost"));
-    CU_ASSERT(has_metric(&w, "diloco_job_syncer_down{job_namespace=\"a\",diloco_job=\"demo\""));
-    CU_ASSERT(
-        has_metric(&w, "diloco_job_degraded{job_namespace=\"a\",diloco_job=\"demo\",reason=\"SyncerNodeLost\"} 1"));
-    CU_ASSERT_FALSE(contains(&w, JOB, "\"mergedShare\":\"1.000\""));
-    world_stop(&w);
+    run_job(CUSTOM("x", ""));
+    stage.syncer_says = "{\"phase\":\"Training\",\"fragments\":[{}],\"tokensMerged\":5,\"tokensLost\":0}";
+    UNTIL(contains(JOB, "\"mergedShare\":\"1.000\""));
+    CU_ASSERT_FALSE(has_metric("diloco_job_syncer_down{"));
+    patch("nodes/n1", "{\"status\":null}");
+    patch(SYNCER, "{\"status\":{\"conditions\":[]}}");
+    UNTIL(says("Degraded", "True/SyncerNodeLost"));
+    CU_ASSERT(has_metric("diloco_job_syncer_down{job_namespace=\"a\",diloco_job=\"demo\""));
+    CU_ASSERT(has_metric("diloco_job_degraded{job_namespace=\"a\",diloco_job=\"demo\",reason=\"SyncerNodeLost\"} 1"));
+    CU_ASSERT_FALSE(contains(JOB, "\"mergedShare\":\"1.000\""));
+    end_stage();
 }
 
 static void test_the_final_status_has_totals_that_no_poll_saw(void)
 {
-    struct world w;
-    run_job(&w, CUSTOM("x", ""));
-    w.syncer_says = NULL;
-    w.workers_leave = true;
-    fake_api_patch(w.rig.api, SYNCER,
-                   "{\"status\":{\"containerStatuses\":[{\"state\":{\"terminated\":{\"exitCode\":0,\"message\":"
-                   "\"succeeded\\n{\\\"tokens\\\":1024,\\\"step\\\":64,\\\"round\\\":7,\\\"loss\\\":1.25}\"}}}]}}");
-    UNTIL(&w, says(&w, "message", "Completed after 1024 tokens, 7 rounds, step 64"));
-    CU_ASSERT(contains(&w, JOB, "\"tokens\":1024") && contains(&w, JOB, "\"loss\":\"1.2500\""));
-    world_stop(&w);
+    run_job(CUSTOM("x", ""));
+    stage.syncer_says = NULL;
+    stage.workers_leave = true;
+    patch(SYNCER, "{\"status\":{\"containerStatuses\":[{\"state\":{\"terminated\":{\"exitCode\":0,\"message\":"
+                  "\"succeeded\\n{\\\"tokens\\\":1024,\\\"step\\\":64,\\\"round\\\":7,\\\"loss\\\":1.25}\"}}}]}}");
+    UNTIL(says("message", "Completed after 1024 tokens, 7 rounds, step 64"));
+    CU_ASSERT(contains(JOB, "\"tokens\":1024") && contains(JOB, "\"loss\":\"1.2500\""));
+    end_stage();
 }
 
 UNIT_MAIN("controller_obstacles", {"admission messages are understood", test_admission_messages},

@@ -2,14 +2,14 @@
 #include "common/mem.h"
 #include "common/storage_notices.h"
 #include "operator/render/export_pod.h"
-#include "tests/unit/controller_rig.h"
+#include "tests/unit/virtual_staged.h"
 
-#define OUTPUT "/api/v1/namespaces/a/persistentvolumeclaims/demo-output"
-#define POLICIES "/apis/networking.k8s.io/v1/namespaces/a/networkpolicies"
+#define OUTPUT "persistentvolumeclaims/demo-output"
+#define POLICIES "networkpolicies"
 #define CUSTOM_LEARNER                                                                                                 \
     "\"learners\":{\"replicas\":1,\"pools\":[{\"name\":\"p\",\"template\":{\"spec\":{\"containers\":["                 \
     "{\"name\":\"learner\",\"command\":[\"train\"]}]}}}]}"
-#define NODE "/api/v1/nodes/n2"
+#define NODE "nodes/n2"
 #define PINNED_SYNCER                                                                                                  \
     "\"syncer\":{\"template\":{\"spec\":{\"containers\":["                                                             \
     "{\"name\":\"syncer\",\"image\":\"pinned:0\",\"imagePullPolicy\":\"Never\"}]}}},"
@@ -17,42 +17,40 @@
     POD_ENDED("Failed", "\"exitCode\":1,\"message\":\"disk full\",\"finishedAt\":\"2100-01-01T00:00:00Z\"")
 
 /* The policy neither blocks a bucket nor overrides a default-deny namespace. */
-static bool leaves_egress_alone(struct world *w, const char *policy)
+static bool leaves_egress_alone(const char *policy)
 {
-    return contains(w, policy, "\"policyTypes\":[\"Ingress\"]") && !contains(w, policy, "egress");
+    return contains(policy, "\"policyTypes\":[\"Ingress\"]") && !contains(policy, "egress");
 }
 
-static void start_training(struct world *w, const char *spec)
+static void start_training(const char *spec)
 {
-    world_start(w);
-    put_job(w, spec);
-    UNTIL(w, contains(w, "/api/v1/namespaces/a/configmaps/demo-spec", "\"trained\"") &&
-                 contains(w, PODS "/demo-learner-0-1", "Running"));
+    begin_stage();
+    put_job(spec);
+    UNTIL(contains("configmaps/demo-spec", "\"trained\"") && contains(PODS "/demo-learner-0-1", "Running"));
 }
 
 static void test_success_waits_for_the_export(void)
 {
-    struct world w;
     start_training(
-        &w, "\"ttlSecondsAfterFinished\":0,\"bucket\":{\"url\":\"s3://b\",\"secretName\":\"keys\"}," CUSTOM_LEARNER);
-    CU_ASSERT(contains(&w, SET, "\"keys\"") && !contains(&w, PODS "/demo-learner-0-1", "\"keys\""));
-    UNTIL(&w, leaves_egress_alone(&w, POLICIES "/demo-syncer") && leaves_egress_alone(&w, POLICIES "/demo-export"));
-    w.writer_status = DISK_FULL;
-    w.syncer_says = succeeded;
-    UNTIL(&w, says(&w, "phase", "Finishing"));
-    fake_api_patch(w.rig.api, PODS "/demo-learner-0-1", POD_ENDED("Failed", "\"exitCode\":1"));
-    UNTIL(&w, says(&w, "Degraded", "True/ExportFailed") && contains(&w, JOB, "disk full"));
-    CU_ASSERT(contains(&w, PODS "/demo-reader-0", "state-demo-syncer-0"));
-    CU_ASSERT(contains(&w, PODS "/demo-export", "\"--from\",\"[::1]:7002\",\"--upload\""));
-    restart_operator(&w);
-    fake_api_remove(w.rig.api, PODS "/demo-reader-0");
-    UNTIL(&w, has_pod(&w, "demo-reader-0"));
-    CU_ASSERT(says(&w, "phase", "Finishing") && count_pods(&w, "learner") + count_pods(&w, "syncer") == 0);
-    w.writer_status = NULL;
-    fake_api_patch(w.rig.api, JOB, "{\"spec\":{\"syncer\":{\"storage\":{\"size\":\"40Gi\"}}}}");
-    UNTIL(&w, !is_there(&w, JOB));
-    CU_ASSERT(is_there(&w, OUTPUT));
-    world_stop(&w);
+        "\"ttlSecondsAfterFinished\":0,\"bucket\":{\"url\":\"s3://b\",\"secretName\":\"keys\"}," CUSTOM_LEARNER);
+    CU_ASSERT(contains(SET, "\"keys\"") && !contains(PODS "/demo-learner-0-1", "\"keys\""));
+    UNTIL(leaves_egress_alone(POLICIES "/demo-syncer") && leaves_egress_alone(POLICIES "/demo-export"));
+    stage.writer_status = DISK_FULL;
+    stage.syncer_says = succeeded;
+    UNTIL(says("phase", "Finishing"));
+    patch(PODS "/demo-learner-0-1", POD_ENDED("Failed", "\"exitCode\":1"));
+    UNTIL(says("Degraded", "True/ExportFailed") && contains(JOB, "disk full"));
+    CU_ASSERT(contains(PODS "/demo-reader-0", "state-demo-syncer-0"));
+    CU_ASSERT(contains(PODS "/demo-export", "\"--from\",\"[::1]:7002\",\"--upload\""));
+    restart_operator();
+    erase(existing(PODS "/demo-reader-0"));
+    UNTIL(has_pod("demo-reader-0"));
+    CU_ASSERT(says("phase", "Finishing") && count_pods("learner") + count_pods("syncer") == 0);
+    stage.writer_status = NULL;
+    patch(JOB, "{\"spec\":{\"syncer\":{\"storage\":{\"size\":\"40Gi\"}}}}");
+    UNTIL(!is_there(JOB));
+    CU_ASSERT(is_there(OUTPUT));
+    end_stage();
 }
 
 static void test_a_failure_between_two_polls_keeps_its_cause(void)
@@ -65,19 +63,18 @@ static void test_a_failure_between_two_polls_keeps_its_cause(void)
          "a syncer ended the job because the training did not reach the model"},
     };
     for (size_t i = 0; i < 2 * DL_COUNT_OF(rows); i++) {
-        struct world w;
-        start_training(&w, CUSTOM_LEARNER);
-        w.syncer_says = NULL;
-        fake_api_patch(w.rig.api, PODS "/demo-syncer-0", rows[i / 2].status);
-        UNTIL(&w, says(&w, "phase", "Finishing"));
+        start_training(CUSTOM_LEARNER);
+        stage.syncer_says = NULL;
+        patch(PODS "/demo-syncer-0", rows[i / 2].status);
+        UNTIL(says("phase", "Finishing"));
         if (i % 2 == 1) {
-            fake_api_remove(w.rig.api, PODS "/demo-syncer-0");
-            restart_operator(&w);
+            erase(existing(PODS "/demo-syncer-0"));
+            restart_operator();
         }
-        w.workers_leave = true;
-        UNTIL(&w, says(&w, "Failed", "True/SyncerFailed"));
-        CU_ASSERT(says(&w, "message", rows[i / 2].message));
-        world_stop(&w);
+        stage.workers_leave = true;
+        UNTIL(says("Failed", "True/SyncerFailed"));
+        CU_ASSERT(says("message", rows[i / 2].message));
+        end_stage();
     }
 }
 
@@ -89,32 +86,30 @@ static void test_success_needs_no_evaluator(void)
          "{\"type\":\"PodScheduled\",\"status\":\"False\",\"reason\":\"Unschedulable\"}]}}"),
     };
     for (size_t i = 0; i < DL_COUNT_OF(fates); i++) {
-        struct world w;
-        start_training(&w, TWO_LEARNERS);
-        UNTIL(&w, contains(&w, PODS "/demo-evaluator-1", "Running"));
-        fake_api_patch(w.rig.api, PODS "/demo-evaluator-1", fates[i]);
-        w.syncer_says = succeeded;
-        UNTIL(&w, has_pod(&w, "demo-export"));
-        UNTIL(&w, says(&w, "Succeeded", "True/Completed") && fake_api_count(w.rig.api, PODS, NULL) == 0);
-        world_stop(&w);
+        start_training(TWO_LEARNERS);
+        UNTIL(contains(PODS "/demo-evaluator-1", "Running"));
+        patch(PODS "/demo-evaluator-1", fates[i]);
+        stage.syncer_says = succeeded;
+        UNTIL(has_pod("demo-export"));
+        UNTIL(says("Succeeded", "True/Completed") && count_pods("") == 0);
+        end_stage();
     }
 }
 
-static void finish_training(struct world *w)
+static void finish_training(void)
 {
-    w->syncer_says = succeeded;
-    UNTIL(w, says(w, "phase", "Finishing"));
-    w->workers_leave = true;
-    UNTIL(w, has_pod(w, "demo-export"));
+    stage.syncer_says = succeeded;
+    UNTIL(says("phase", "Finishing"));
+    stage.workers_leave = true;
+    UNTIL(has_pod("demo-export"));
 }
 
-static bool download_contains(struct world *w, const char *part)
+static bool download_contains(const char *part)
 {
     struct dl_err err;
     const struct op_download_pod pod = {.job = "demo", .name = "demo-download-0", .node = "", .shards = 1};
-    cJSON *object = fake_api_get(w->rig.api, SET);
+    const cJSON *object = existing(SET)->json;
     DL_AUTO_FREE char *set = cJSON_PrintUnformatted(object), *text = NULL;
-    cJSON_Delete(object);
     return op_render_download_pod(&pod, set, &text, &err) == DL_OK && strstr(text, part) != NULL;
 }
 
@@ -128,21 +123,19 @@ static void test_export_image_after_an_upgrade(void)
         {"\"bucket\":{\"url\":\"s3://b\"}," PINNED_SYNCER CUSTOM_LEARNER, "pinned:0", "pinned:0"},
     };
     for (size_t i = 0; i < DL_COUNT_OF(rows); i++) {
-        struct world w;
-        start_training(&w, rows[i].spec);
-        w.options.render.syncer_image = "syncer:2";
-        restart_operator(&w);
-        UNTIL(&w, download_contains(&w, rows[i].export));
-        CU_ASSERT(contains(&w, PODS "/demo-syncer-0", rows[i].syncer));
-        w.writer_status = "{\"status\":{\"phase\":\"Pending\"}}";
-        finish_training(&w);
-        CU_ASSERT(contains(&w, PODS "/demo-reader-0", rows[i].export) &&
-                  contains(&w, PODS "/demo-export", rows[i].export));
-        CU_ASSERT_EQUAL(contains(&w, PODS "/demo-export", "\"imagePullPolicy\":\"Never\""),
+        start_training(rows[i].spec);
+        stage.options.render.syncer_image = "syncer:2";
+        restart_operator();
+        UNTIL(download_contains(rows[i].export));
+        CU_ASSERT(contains(PODS "/demo-syncer-0", rows[i].syncer));
+        stage.writer_status = "{\"status\":{\"phase\":\"Pending\"}}";
+        finish_training();
+        CU_ASSERT(contains(PODS "/demo-reader-0", rows[i].export) && contains(PODS "/demo-export", rows[i].export));
+        CU_ASSERT_EQUAL(contains(PODS "/demo-export", "\"imagePullPolicy\":\"Never\""),
                         strcmp(rows[i].export, "pinned:0") == 0);
-        fake_api_patch(w.rig.api, PODS "/demo-export", POD_ENDED("Succeeded", "\"exitCode\":0"));
-        UNTIL(&w, says(&w, "Succeeded", "True/Completed"));
-        world_stop(&w);
+        patch(PODS "/demo-export", POD_ENDED("Succeeded", "\"exitCode\":0"));
+        UNTIL(says("Succeeded", "True/Completed"));
+        end_stage();
     }
 }
 
@@ -154,159 +147,150 @@ static void test_export_image_after_an_upgrade(void)
 
 static void test_export_is_judged_without_sidecars(void)
 {
-    struct world w;
-    start_training(&w, CUSTOM_LEARNER);
-    w.writer_status = WITH_SIDECARS("1");
-    finish_training(&w);
-    UNTIL(&w, says(&w, "Degraded", "True/ExportFailed"));
-    w.writer_status = WITH_SIDECARS("0");
-    fake_api_patch(w.rig.api, JOB, "{\"spec\":{\"ttlSecondsAfterFinished\":600}}"); /* An edit retries at once. */
-    UNTIL(&w, says(&w, "Succeeded", "True/Completed"));
-    world_stop(&w);
+    start_training(CUSTOM_LEARNER);
+    stage.writer_status = WITH_SIDECARS("1");
+    finish_training();
+    UNTIL(says("Degraded", "True/ExportFailed"));
+    stage.writer_status = WITH_SIDECARS("0");
+    patch(JOB, "{\"spec\":{\"ttlSecondsAfterFinished\":600}}"); /* An edit retries at once. */
+    UNTIL(says("Succeeded", "True/Completed"));
+    end_stage();
 }
 
 static void test_export_leaves_a_dead_node(void)
 {
-    struct world w;
-    start_training(&w, CUSTOM_LEARNER);
-    w.writer_status = "{\"spec\":{\"nodeName\":\"n2\"},\"status\":{\"phase\":\"Running\"}}";
-    finish_training(&w);
-    fake_api_put(w.rig.api, NODE, "{\"status\":{\"conditions\":[{\"type\":\"Ready\",\"status\":\"Unknown\"}]}}");
-    UNTIL(&w, says(&w, "Degraded", "True/SyncerNodeLost") && contains(&w, JOB, "pod demo-export is on a node"));
-    CU_ASSERT_EQUAL(fake_api_requests(w.rig.api, "DELETE", "demo-export"), 0);
-    w.writer_status = NULL;
-    fake_api_patch(w.rig.api, NODE,
-                   "{\"spec\":{\"taints\":[{\"key\":\"node.cloudprovider.kubernetes.io/shutdown\"}]}}");
-    UNTIL(&w, says(&w, "Succeeded", "True/Completed"));
-    world_stop(&w);
+    start_training(CUSTOM_LEARNER);
+    stage.writer_status = "{\"spec\":{\"nodeName\":\"n2\"},\"status\":{\"phase\":\"Running\"}}";
+    finish_training();
+    patch(NODE, "{\"status\":{\"conditions\":[{\"type\":\"Ready\",\"status\":\"Unknown\"}]}}");
+    UNTIL(says("Degraded", "True/SyncerNodeLost") && contains(JOB, "pod demo-export is on a node"));
+    CU_ASSERT_EQUAL(count_requests("DELETE", "demo-export"), 0);
+    stage.writer_status = NULL;
+    patch(NODE, "{\"spec\":{\"taints\":[{\"key\":\"node.cloudprovider.kubernetes.io/shutdown\"}]}}");
+    UNTIL(says("Succeeded", "True/Completed"));
+    end_stage();
 }
 
-static void run_out_of_memory(struct world *w)
+static void run_out_of_memory(void)
 {
-    fake_api_patch(w->rig.api, PODS "/demo-syncer-0",
-                   "{\"status\":{\"containerStatuses\":[{\"name\":\"syncer\",\"restartCount\":7,\"state\":{"
-                   "\"terminated\":{\"exitCode\":137,\"reason\":\"OOMKilled\"}}}]}}");
-    UNTIL(w, says(w, "Failed", "True/CrashLoop"));
+    patch(PODS "/demo-syncer-0",
+          "{\"status\":{\"containerStatuses\":[{\"name\":\"syncer\",\"restartCount\":7,\"state\":{"
+          "\"terminated\":{\"exitCode\":137,\"reason\":\"OOMKilled\"}}}]}}");
+    UNTIL(says("Failed", "True/CrashLoop"));
 }
 
 static void test_unexplained_restart(void)
 {
-    struct world w;
-    start_training(&w, CUSTOM_LEARNER);
-    fake_api_patch(w.rig.api, PODS "/demo-syncer-0",
-                   "{\"status\":{\"containerStatuses\":[{\"restartCount\":1,\"state\":{\"running\":{}}}]}}");
-    fake_api_remove(w.rig.api, PODS "/demo-learner-0-1");
-    UNTIL(&w, has_pod(&w, "demo-learner-0-2")); /* A job that is ending replaces no learner. */
-    world_stop(&w);
+    start_training(CUSTOM_LEARNER);
+    patch(PODS "/demo-syncer-0",
+          "{\"status\":{\"containerStatuses\":[{\"restartCount\":1,\"state\":{\"running\":{}}}]}}");
+    erase(existing(PODS "/demo-learner-0-1"));
+    UNTIL(has_pod("demo-learner-0-2")); /* A job that is ending replaces no learner. */
+    end_stage();
 }
 
 static void test_failed_job_resumes(void)
 {
     for (int is_restarted = 0; is_restarted < 2; is_restarted++) {
-        struct world w;
-        start_training(&w, CUSTOM_LEARNER);
-        run_out_of_memory(&w);
+        start_training(CUSTOM_LEARNER);
+        run_out_of_memory();
         if (is_restarted) {
-            restart_operator(&w);
+            restart_operator();
         }
-        let_pass(&w, DL_NS_PER_SECOND / 4);
-        CU_ASSERT(says(&w, "phase", "Failed") && fake_api_count(w.rig.api, PODS, NULL) == 0);
-        fake_api_patch(w.rig.api, JOB,
-                       "{\"spec\":{\"syncer\":{\"template\":{\"spec\":{\"containers\":[{\"name\":\"syncer\","
-                       "\"resources\":{\"limits\":{\"memory\":\"9Gi\"}}}]}}}}}");
-        UNTIL(&w, says(&w, "phase", "Running") && count_pods(&w, "learner") == 1);
-        CU_ASSERT(says(&w, "Failed", "False/NotFinished") && says(&w, "completionTime", ""));
-        CU_ASSERT(contains(&w, PODS "/demo-syncer-0", "9Gi"));
-        world_stop(&w);
+        pass_seconds(10);
+        CU_ASSERT(says("phase", "Failed") && count_pods("") == 0);
+        patch(JOB, "{\"spec\":{\"syncer\":{\"template\":{\"spec\":{\"containers\":[{\"name\":\"syncer\","
+                   "\"resources\":{\"limits\":{\"memory\":\"9Gi\"}}}]}}}}}");
+        UNTIL(says("phase", "Running") && count_pods("learner") == 1);
+        CU_ASSERT(says("Failed", "False/NotFinished") && says("completionTime", ""));
+        CU_ASSERT(contains(PODS "/demo-syncer-0", "9Gi"));
+        end_stage();
     }
 }
 
 static void test_raised_budget_continues_a_finished_job(void)
 {
     for (int is_restarted = 0; is_restarted < 2; is_restarted++) {
-        struct world w;
-        start_training(&w, CUSTOM_LEARNER);
-        w.writer_status = POD_ENDED("Succeeded", "\"exitCode\":0,\"message\":\"" DL_EXPORT_BESIDE "/output/run-7\"");
-        w.syncer_says = succeeded;
-        w.workers_leave = true;
-        UNTIL(&w, says(&w, "phase", "Succeeded") && fake_api_count(w.rig.api, PODS, NULL) == 0);
-        CU_ASSERT(contains(&w, JOB, "are in /output/run-7") && contains(&w, OUTPUT, "syncer:1"));
-        fake_api_patch(w.rig.api, JOB, "{\"spec\":{\"ttlSecondsAfterFinished\":600}}");
-        let_pass(&w, DL_NS_PER_SECOND / 4);
-        CU_ASSERT(says(&w, "phase", "Succeeded") && fake_api_count(w.rig.api, PODS, NULL) == 0);
-        w.syncer_says = training;
-        w.workers_leave = false;
-        fake_api_patch(w.rig.api, JOB, "{\"spec\":{\"training\":{\"tokenBudget\":2000000000}}}");
+        start_training(CUSTOM_LEARNER);
+        stage.writer_status =
+            POD_ENDED("Succeeded", "\"exitCode\":0,\"message\":\"" DL_EXPORT_BESIDE "/output/run-7\"");
+        stage.syncer_says = succeeded;
+        stage.workers_leave = true;
+        UNTIL(says("phase", "Succeeded") && count_pods("") == 0);
+        CU_ASSERT(contains(JOB, "are in /output/run-7") && contains(OUTPUT, "syncer:1"));
+        patch(JOB, "{\"spec\":{\"ttlSecondsAfterFinished\":600}}");
+        pass_seconds(10);
+        CU_ASSERT(says("phase", "Succeeded") && count_pods("") == 0);
+        stage.syncer_says = training;
+        stage.workers_leave = false;
+        patch(JOB, "{\"spec\":{\"training\":{\"tokenBudget\":2000000000}}}");
         if (is_restarted) {
-            restart_operator(&w);
+            restart_operator();
         }
-        UNTIL(&w, says(&w, "phase", "Running") && count_pods(&w, "learner") == 1);
-        CU_ASSERT(says(&w, "completionTime", ""));
-        world_stop(&w);
+        UNTIL(says("phase", "Running") && count_pods("learner") == 1);
+        CU_ASSERT(says("completionTime", ""));
+        end_stage();
     }
 }
 
 static void test_suspension_waits_for_the_upload(void)
 {
-    struct world w;
-    start_training(&w, "\"bucket\":{\"url\":\"s3://b\"}," CUSTOM_LEARNER);
-    w.syncer_says = "{\"phase\":\"Training\",\"round\":4,\"finalUpload\":\"running\"}";
-    UNTIL(&w, contains(&w, JOB, "\"round\":4"));
-    fake_api_patch(w.rig.api, JOB, "{\"spec\":{\"suspend\":true}}");
-    UNTIL(&w, count_pods(&w, "learner") == 0 && contains(&w, JOB, "uploading the last checkpoint"));
-    restart_operator(&w);
-    let_pass(&w, DL_NS_PER_SECOND / 4);
-    CU_ASSERT_EQUAL(count_pods(&w, "syncer"), 1);
-    w.syncer_says = "{\"phase\":\"Training\",\"round\":4,\"finalUpload\":\"done\"}";
-    UNTIL(&w, says(&w, "phase", "Suspended") && contains(&w, JOB, "suspended as asked"));
-    world_stop(&w);
+    start_training("\"bucket\":{\"url\":\"s3://b\"}," CUSTOM_LEARNER);
+    stage.syncer_says = "{\"phase\":\"Training\",\"round\":4,\"finalUpload\":\"running\"}";
+    UNTIL(contains(JOB, "\"round\":4"));
+    patch(JOB, "{\"spec\":{\"suspend\":true}}");
+    UNTIL(count_pods("learner") == 0 && contains(JOB, "uploading the last checkpoint"));
+    restart_operator();
+    pass_seconds(10);
+    CU_ASSERT_EQUAL(count_pods("syncer"), 1);
+    stage.syncer_says = "{\"phase\":\"Training\",\"round\":4,\"finalUpload\":\"done\"}";
+    UNTIL(says("phase", "Suspended") && contains(JOB, "suspended as asked"));
+    end_stage();
 }
 
 static void test_failed_job_exports_before_it_expires(void)
 {
-    struct world w;
-    start_training(&w, "\"ttlSecondsAfterFinished\":0," CUSTOM_LEARNER);
-    w.writer_status = DISK_FULL;
-    run_out_of_memory(&w);
-    UNTIL(&w, count_if(&w, EVENTS, is_event, "ExportFailed: demo-export ended with 1: disk full") == 1);
-    CU_ASSERT(is_there(&w, JOB));
-    w.writer_status = NULL;
-    fake_api_remove(w.rig.api, PODS "/demo-export");
-    UNTIL(&w, !is_there(&w, JOB));
-    CU_ASSERT(is_there(&w, OUTPUT));
-    world_stop(&w);
+    start_training("\"ttlSecondsAfterFinished\":0," CUSTOM_LEARNER);
+    stage.writer_status = DISK_FULL;
+    run_out_of_memory();
+    UNTIL(count_events("ExportFailed: demo-export ended with 1: disk full") == 1);
+    CU_ASSERT(is_there(JOB));
+    stage.writer_status = NULL;
+    erase(existing(PODS "/demo-export"));
+    UNTIL(!is_there(JOB));
+    CU_ASSERT(is_there(OUTPUT));
+    end_stage();
 }
 
 static void test_unobserved_job_exports_before_it_expires(void)
 {
-    struct world w;
-    world_start(&w);
-    w.syncer_says = NULL;
-    w.writer_status = DISK_FULL;
-    put_job(&w, "\"ttlSecondsAfterFinished\":0," CUSTOM_LEARNER);
-    UNTIL(&w, says(&w, "phase", "Running"));
-    run_out_of_memory(&w);
-    restart_operator(&w);
-    UNTIL(&w, count_if(&w, EVENTS, is_event, "ExportFailed: demo-export ended with 1: disk full") == 1);
-    CU_ASSERT(is_there(&w, JOB));
-    w.writer_status = POD_ENDED("Failed", "\"exitCode\":1,\"message\":\"shard 0: " DL_EXPORT_NO_WEIGHTS "\"");
-    fake_api_remove(w.rig.api, PODS "/demo-export");
-    UNTIL(&w, !is_there(&w, JOB));
-    world_stop(&w);
+    begin_stage();
+    stage.syncer_says = NULL;
+    stage.writer_status = DISK_FULL;
+    put_job("\"ttlSecondsAfterFinished\":0," CUSTOM_LEARNER);
+    UNTIL(says("phase", "Running"));
+    run_out_of_memory();
+    restart_operator();
+    UNTIL(count_events("ExportFailed: demo-export ended with 1: disk full") == 1);
+    CU_ASSERT(is_there(JOB));
+    stage.writer_status = POD_ENDED("Failed", "\"exitCode\":1,\"message\":\"shard 0: " DL_EXPORT_NO_WEIGHTS "\"");
+    erase(existing(PODS "/demo-export"));
+    UNTIL(!is_there(JOB));
+    end_stage();
 }
 
 static void test_storage_problems_are_named(void)
 {
-    struct world w;
-    start_training(&w, CUSTOM_LEARNER);
-    w.syncer_says = "{\"job\":\"demo\",\"shard\":0,\"phase\":\"Training\",\"warning\":\"checkpoint upload failed: x\"}";
-    UNTIL(&w, says(&w, "Degraded", "True/BucketUnavailable"));
-    fake_api_patch(w.rig.api, PODS "/demo-syncer-0",
-                   "{\"status\":{\"containerStatuses\":[{\"name\":\"syncer\",\"restartCount\":20,\"state\":{"
-                   "\"terminated\":{\"exitCode\":5,\"message\":\"state-lost\\nput the volume back\"}}}]}}");
-    UNTIL(&w, says(&w, "Degraded", "True/StateLost") && contains(&w, JOB, "put the volume back"));
-    CU_ASSERT(says(&w, "phase", "Running") && has_pod(&w, "demo-learner-0-1")); /* It may hold the last copy. */
-    world_stop(&w);
+    start_training(CUSTOM_LEARNER);
+    stage.syncer_says =
+        "{\"job\":\"demo\",\"shard\":0,\"phase\":\"Training\",\"warning\":\"checkpoint upload failed: x\"}";
+    UNTIL(says("Degraded", "True/BucketUnavailable"));
+    patch(PODS "/demo-syncer-0",
+          "{\"status\":{\"containerStatuses\":[{\"name\":\"syncer\",\"restartCount\":20,\"state\":{"
+          "\"terminated\":{\"exitCode\":5,\"message\":\"state-lost\\nput the volume back\"}}}]}}");
+    UNTIL(says("Degraded", "True/StateLost") && contains(JOB, "put the volume back"));
+    CU_ASSERT(says("phase", "Running") && has_pod("demo-learner-0-1")); /* It may hold the last copy. */
+    end_stage();
 }
 
 static void test_export_steps(void)

@@ -11,6 +11,7 @@ static void test_verbs(void)
     rig_start(&rig);
     CU_ASSERT_EQUAL(rig_get(&rig, &answer), DL_ENOTFOUND);
     CU_ASSERT_EQUAL(rig_create(&rig, &answer), DL_OK);
+    CU_ASSERT_EQUAL(fake_api_requests(rig.api, "POST", "/pods?fieldValidation=Strict"), 1);
     CU_ASSERT_EQUAL(rig_create(&rig, &answer), DL_EEXISTS); /* Deterministic names: a repeat is 409. */
     CU_ASSERT_EQUAL(rig_get(&rig, &answer), DL_OK);
     CU_ASSERT_PTR_NOT_NULL(strstr(answer.body, "\"uid\""));
@@ -138,6 +139,11 @@ static void test_every_status(void)
                                                 .message = "pods is forbidden: exceeded quota: small"});
     CU_ASSERT_EQUAL(rig_create(&rig, &answer), DL_EDENIED);
     CU_ASSERT_TRUE(answer.is_quota);
+    fake_api_fault(rig.api,
+                   (struct fake_fault){.status = 500,
+                                       .reason = "",
+                                       .message = "failed to create typed patch object: field not declared in schema"});
+    CU_ASSERT_EQUAL(rig_create(&rig, &answer), DL_EINVAL);
     rig_stop(&rig);
 }
 

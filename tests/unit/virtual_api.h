@@ -39,7 +39,9 @@ struct call {
     const struct op_resource *resource;
     char name[OP_CHILD_NAME_MAX], uid[40], version[32];
     cJSON *body;
-    bool is_forced;
+    bool is_status;
+    int64_t grace_seconds; /* -1: the object's own. */
+    const char *message;   /* Why it has failed. */
     int64_t due_ns;
     struct op_reply_to to;
 };
@@ -60,6 +62,9 @@ static struct api {
     int reflector_count;
     struct op_timer *timer;
     bool is_down, is_slow, has_full_quota, tells;
+    bool stores_secrets;                    /* Otherwise they are dropped, and the signing key is a constant. */
+    enum dl_rc (*admit)(struct call *call); /* May fail a request before it has any effect; NULL is fine. */
+    void (*on_event)(const char *reason, const char *note); /* NULL is fine. */
     void (*after_pass)(void);             /* Called when the operator has looked at its jobs; NULL is fine. */
     void (*take_order)(const char *url);  /* Gets the orders to the syncers; NULL is fine. */
     bool (*is_invalid)(const cJSON *pod); /* NULL: every pod is valid. */
@@ -257,7 +262,7 @@ static double storage_of(const cJSON *claim)
 static enum dl_rc execute(struct call *call)
 {
     struct object *object = find(call->resource, call->name);
-    if (call->verb == DRY_RUN || call->resource == &op_res_secrets) {
+    if (call->verb == DRY_RUN || (call->resource == &op_res_secrets && !api.stores_secrets)) {
         return DL_OK;
     }
     if (object == NULL && (call->verb == CREATE || call->verb == APPLY)) {
@@ -285,7 +290,7 @@ static enum dl_rc execute(struct call *call)
     }
     if (call->verb == DELETE) {
         on_deletion_by_operator(object);
-        delete_object(object, call->is_forced);
+        delete_object(object, call->grace_seconds == 0);
     } else if (call->body != NULL) {
         if (call->verb == APPLY) { /* It removes the annotations that it no longer has. */
             cJSON_DeleteItemFromObjectCaseSensitive(op_tree_object(object->json, "metadata"), "annotations");
@@ -295,27 +300,39 @@ static enum dl_rc execute(struct call *call)
     return DL_OK;
 }
 
+static void write_answer(const struct call *call, char *body, size_t size)
+{
+    struct object *object = find(call->resource, call->name);
+    if (call->verb == GET && object == NULL) { /* The operator's signing key. */
+        snprintf(body, size, "{\"data\":{\"key\":\"%043d=\"}}", 0);
+    } else if (call->verb == GET && !cJSON_PrintPreallocated(object->json, body, (int)size, false)) {
+        abort();
+    } else if (call->verb == CREATE && call->resource == &op_res_pods) { /* Kueue admits every pod. */
+        snprintf(body, size, "{\"metadata\":{\"uid\":\"u%d\",\"labels\":{\"kueue.x-k8s.io/managed\":\"true\"}}}",
+                 object->id);
+    }
+}
+
 static void answer(struct call *slot)
 {
     static char body[32768];
     body[0] = 0;
     struct call call = *slot;
     slot->id = 0;
-    enum dl_rc rc = call.verb == FETCH ? ask_syncer(call.name, body, sizeof body)
-                    : api.is_down      ? DL_ENET
-                                       : execute(&call);
+    enum dl_rc rc = api.admit != NULL ? api.admit(&call) : DL_OK;
+    if (rc == DL_OK) {
+        rc = call.verb == FETCH ? ask_syncer(call.name, body, sizeof body) : api.is_down ? DL_ENET : execute(&call);
+    }
     rc = api.is_slow && call.verb != FETCH && draw(20) == 0 ? DL_ETIMEOUT : rc;
     cJSON_Delete(call.body);
-    if (call.verb == GET) { /* The operator's signing key. */
-        snprintf(body, sizeof body, "{\"data\":{\"key\":\"%043d=\"}}", 0);
-    }
-    if (call.verb == CREATE && call.resource == &op_res_pods) { /* Kueue admits every pod. */
-        snprintf(body, sizeof body, "{\"metadata\":{\"labels\":{\"kueue.x-k8s.io/managed\":\"true\"}}}");
+    if (rc == DL_OK) {
+        write_answer(&call, body, sizeof body);
     }
     if (call.to.done != NULL) {
-        const char *message = rc == DL_EDENIED  ? "exceeded quota"
-                              : rc == DL_EINVAL ? "field can not be less than previous value"
-                                                : "";
+        const char *message = call.message != NULL ? call.message
+                              : rc == DL_EDENIED   ? "exceeded quota"
+                              : rc == DL_EINVAL    ? "field can not be less than previous value"
+                                                   : "";
         call.to.done(
             call.to.context,
             &(struct op_result){.rc = rc, .body = body, .size = strlen(body), .reason = "", .message = message});
@@ -381,6 +398,17 @@ static void api_turn(void)
     }
 }
 
+/* The controller describes PodGroups on its stack. A cluster has one kind of them. */
+static const struct op_resource *lasting(const struct op_resource *resource)
+{
+    static struct op_resource groups;
+    if (strcmp(resource->plural, "podgroups") != 0) {
+        return resource;
+    }
+    groups = *resource;
+    return &groups;
+}
+
 static struct call *send_call(enum verb verb, const struct op_ref *ref, const char *text, struct op_reply_to to)
 {
     struct call *call = api.calls;
@@ -389,8 +417,13 @@ static struct call *send_call(enum verb verb, const struct op_ref *ref, const ch
             abort();
         }
     }
-    *call = (struct call){
-        .id = (uint64_t)++api.serial, .verb = verb, .resource = ref->resource, .body = cJSON_Parse(text), .to = to};
+    *call = (struct call){.id = (uint64_t)++api.serial,
+                          .verb = verb,
+                          .resource = lasting(ref->resource),
+                          .is_status = ref->subresource != NULL,
+                          .grace_seconds = -1,
+                          .body = cJSON_Parse(text),
+                          .to = to};
     call->due_ns = api.now_ns + (verb == FETCH ? 0 : api.is_down ? 5 * S : delay_ns()) + 1;
     snprintf(call->name, sizeof call->name, "%s", ref->name);
     *to.id = call->id;
@@ -428,7 +461,7 @@ enum dl_rc op_api_get(struct op_client *client, const struct op_ref *ref, struct
 enum dl_rc op_api_dry_run_pod(struct op_client *client, const char *namespace, const char *text, struct op_reply_to to,
                               struct dl_err *err)
 {
-    send_call(DRY_RUN, &(struct op_ref){.name = ""}, NULL, to);
+    send_call(DRY_RUN, &(struct op_ref){.resource = &op_res_pods, .name = ""}, text, to);
     return DL_OK;
 }
 
@@ -440,7 +473,7 @@ enum dl_rc op_api_delete(struct op_client *client, const struct op_ref *ref, con
         snprintf(call->uid, sizeof call->uid, "%s", options->uid);
         snprintf(call->version, sizeof call->version, "%s",
                  options->resource_version != NULL ? options->resource_version : "");
-        call->is_forced = options->grace_seconds == 0;
+        call->grace_seconds = options->grace_seconds;
     }
     return DL_OK;
 }
@@ -452,14 +485,15 @@ enum dl_rc op_fetch(struct op_client *client, const char *url, int64_t timeout_m
     char pod[OP_CHILD_NAME_MAX];
     url += strlen("http://");
     snprintf(pod, sizeof pod, "%.*s", (int)strcspn(url, ":"), url);
-    send_call(FETCH, &(struct op_ref){.name = pod}, NULL, to);
+    send_call(FETCH, &(struct op_ref){.resource = &op_res_pods, .name = pod}, NULL, to);
     return DL_OK;
 }
 
 enum dl_rc op_api_pod_proxy(struct op_client *client, const char *namespace, const char *pod, uint16_t port,
                             const char *path, int64_t timeout_ms, struct op_reply_to to, struct dl_err *err)
 {
-    return dl_err_set(err, DL_EUNSUPPORTED, "syncers are asked directly");
+    send_call(FETCH, &(struct op_ref){.resource = &op_res_pods, .name = pod}, NULL, to);
+    return DL_OK;
 }
 
 /* The request may still reach the server. */
@@ -472,7 +506,7 @@ void op_client_cancel(struct op_client *client, uint64_t id)
 
 bool op_result_is_quota(const struct op_result *result)
 {
-    return result->rc == DL_EDENIED;
+    return result->rc == DL_EDENIED && strstr(result->message, "exceeded quota") != NULL;
 }
 
 struct op_loop *op_client_loop(const struct op_client *client)
@@ -561,6 +595,9 @@ void op_record(struct op_recorder *recorder, const struct op_subject *about, con
     va_end(args);
     tell("%s: %s", reason, note);
     ++*recorded(reason);
+    if (api.on_event != NULL) {
+        api.on_event(reason, note);
+    }
 }
 // NOLINTEND(misc-unused-parameters,readability-inconsistent-declaration-parameter-name)
 

@@ -66,8 +66,12 @@ static struct world {
     int poll_seconds;               /* The operator's; 0: its default. */
     struct op_autosize_caps caps;   /* The operator's; all zero: it sizes nothing. */
     bool lacks_class;               /* No claim gets a volume. */
+    bool is_set_stuck;              /* The StatefulSet's controller does nothing. */
+    int stop_seconds;               /* A deleted pod stays for about so long. */
+    const struct op_controller_options *options; /* The operator's; NULL: the fields above say them. */
+    bool (*may_place)(struct object *pod);       /* NULL: there is room for every pod. */
     int sets_deleted, most_shards;
-    /* virtual_setup.h runs other containers; NULL: those of this file. */
+    /* virtual_setup.h and virtual_staged.h run other containers; NULL: those of this file. */
     void (*run_pod)(struct object *pod);
     enum dl_rc (*ask_syncer)(const char *pod, char *body, size_t size);
     void (*run_more)(void);                                               /* Called every second; NULL is fine. */
@@ -206,6 +210,8 @@ static void run_set(struct object *set)
         if (pod != NULL && (!is_wanted || is_rolled) && at(pod->json, "metadata", "ownerReferences") == NULL &&
             !is_leaving(pod)) {
             delete_object(pod, false);
+        } else if (pod == NULL && is_wanted && at(set->json, "spec", "volumeClaimTemplates") == NULL) {
+            create(&op_res_pods, name, cJSON_Duplicate(template, true));
         } else if (pod == NULL && is_wanted && claim == NULL) {
             claim = create(&op_res_claims, claim_name,
                            cJSON_Duplicate(at(set->json, "spec", "volumeClaimTemplates")->child, true));
@@ -300,6 +306,9 @@ static void report_process(struct object *pod, struct process *process)
 
 static void start_container(const struct object *pod, struct process *process)
 {
+    if (find(&op_res_config_maps, "demo-spec") == NULL) {
+        return; /* It cannot be mounted. */
+    }
     EACH_PROCESS(other)
     {
         if (other->is_up && other->volume != NULL && other->volume == process->volume) {
@@ -346,7 +355,9 @@ static void run_pod(struct object *pod)
         unused = process->pod_id == 0 ? process : unused;
     }
     if (is_leaving(pod)) {
-        erase(pod);
+        if (world.stop_seconds == 0 || draw(world.stop_seconds) == 0) {
+            erase(pod);
+        }
     } else if (world.run_pod != NULL) {
         world.run_pod(pod);
     } else if (label_of(pod, OP_LABEL_ROLE)[0] == 0) {
@@ -520,12 +531,14 @@ static void run_control_plane(void)
     }
     EACH_OBJECT(set, &op_res_stateful_sets)
     {
-        run_set(set);
+        if (!world.is_set_stuck) {
+            run_set(set);
+        }
     }
     EACH_OBJECT(pod, &op_res_pods)
     {
         int node = node_of(pod);
-        if (node == NONE && group_of(pod)[0] == 0) {
+        if (node == NONE && group_of(pod)[0] == 0 && (world.may_place == NULL || world.may_place(pod))) {
             schedule_pod(pod);
         } else if (node != NONE && is_connected(node)) {
             run_pod(pod);
@@ -577,7 +590,8 @@ static inline void start_operator(void)
         .key_name = "key",
         .poll_ns = world.poll_seconds * S};
     struct dl_err err;
-    if (controller == NULL && op_controller_new(NULL, &options, &controller, &err) != DL_OK) {
+    if (controller == NULL &&
+        op_controller_new(NULL, world.options != NULL ? world.options : &options, &controller, &err) != DL_OK) {
         abort();
     }
 }
