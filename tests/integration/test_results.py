@@ -516,6 +516,7 @@ if __name__ == "__main__":
           test_a_file_that_is_saved_during_its_upload_stays_whole, test_pods_store_again_what_a_syncer_has_lost,
           test_no_ending_lets_a_part_replace_a_whole_file, test_files_that_stay_open_are_stored_again_and_again,
           test_a_syncer_completes_an_interrupted_commit, test_a_local_export_names_what_a_failure_may_have_cut,
+          test_a_killed_run_names_what_its_script_was_saving,
           test_a_rollback_sets_later_results_aside, test_a_model_fits_and_only_what_is_needed_travels,
           test_a_script_waits_for_large_results_only_if_it_asks,
           test_a_busy_syncer_does_not_use_up_a_downloads_patience,
