@@ -284,6 +284,19 @@ static void clip_for_momentum(const struct sy_guard *guard, const struct baselin
     }
 }
 
+/* While a learner is away, the others can converge on their own data, and the baseline falls with their norms. */
+static bool is_like_its_own(const struct sy_guard_fragment *before, const struct sy_candidate *push, double norm_limit)
+{
+    double norms[SY_GUARD_PUSHES] = {0};
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < SY_GUARD_PUSHES; i++) {
+        if (before->length[i].number > 0 && before->length[i].learner == push->learner) {
+            norms[count++] = before->length[i].norm;
+        }
+    }
+    return push->norm <= norm_limit * fmin(sy_median(norms, count), before->peak);
+}
+
 /* Somebody has to be the first to push after a shared change. So an outlier of a size that training can produce is only
  * clipped until the others outvote it. That gives an attacker nothing: it could send the clipped push itself.
  * A learner whose last push was rejected gets no such allowance, since each merge would postpone its restart. */
@@ -314,7 +327,8 @@ static void judge_length(struct sy_guard *guard, uint32_t fragment, struct sy_ca
         struct sy_candidate *push = &pushes[i];
         bool is_rejected = push->is_outlier && (push->norm > plausible || guard->learners[push->learner].refused > 0 ||
                                                 sy_vote_is_outvoted(guard, fragment, push->learner, is_present));
-        push->finding = is_rejected ? SY_GUARD_TOO_LONG : SY_GUARD_FINE;
+        push->is_excused = push->is_outlier && push->is_exempt && is_like_its_own(state, push, sync->merge.norm_limit);
+        push->finding = is_rejected && !push->is_excused ? SY_GUARD_TOO_LONG : SY_GUARD_FINE;
     }
 }
 
@@ -617,7 +631,9 @@ void sy_guard_remember(struct sy_guard *guard, uint32_t fragment, const struct s
              directions = DL_MIN(count, (uint32_t)SY_GUARD_DIRECTIONS);
     for (uint32_t i = 0; i < lengths; i++) {
         const struct sy_candidate *push = &pushes[(uint64_t)i * count / lengths];
-        remember_length(after, push);
+        if (!push->is_excused) { /* Its clipped norm would replace those that excuse it. */
+            remember_length(after, push);
+        }
     }
     for (uint32_t i = 0; i < directions; i++) {
         const struct sy_candidate *push = &pushes[(uint64_t)i * count / directions];

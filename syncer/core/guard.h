@@ -125,6 +125,7 @@ struct sy_candidate { /* A push of a round that is about to close. */
     double agreement; /* Cosine with what the others push, where it could be compared. */
     bool is_compared;
     bool is_outlier; /* Its norm exceeds sync.merge.normLimit times the baseline. */
+    bool is_excused; /* It is exempt, and no outlier among its own learner's merged pushes. */
     float in_round;  /* Cosine with the other pushes of this round; 0: there are none, or sync.trust is open. */
 };
 

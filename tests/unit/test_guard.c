@@ -641,6 +641,33 @@ static void test_claimed_steps_do_not_steer_the_momentum(void)
               merged_length_of_a_fast_push(DL_RULE_ORTHOGONAL, DL_TRUST_KNOWN, true, true));
 }
 
+/* Learner 0 is away while the others converge on their data. */
+static uint32_t refusals_after_return(uint32_t learners, bool is_exempt, double norm)
+{
+    start_with(learners, 1);
+    train(learners, learners, 0.5, 40);
+    for (int round = 0; round < 200; round++) {
+        uint32_t count = 0;
+        world.is_present[0] = round >= 100;
+        for (uint32_t id = world.is_present[0] ? 0 : 1; id < learners; id++) {
+            push(count, id, 0.5, usual_norm() * (id == 0 ? norm : fmax(pow(0.9, round), 0.02)), STEPS);
+            world.pushes[count++].is_exempt = is_exempt;
+        }
+        close_round(count);
+    }
+    return world.refused[0];
+}
+
+static void test_a_returning_learner_is_compared_with_itself(void)
+{
+    for (uint32_t learners = 2; learners <= 4; learners++) {
+        CU_ASSERT_EQUAL(refusals_after_return(learners, true, 3), 0);
+        CU_ASSERT(world.trimmed[0] > 90);
+        CU_ASSERT(refusals_after_return(learners, true, 100) > 90);
+        CU_ASSERT(refusals_after_return(learners, false, 3) > 90);
+    }
+}
+
 UNIT_MAIN("guard", {"a settled loss", test_learners_of_a_settled_loss_lose_nothing},
           {"healthy learners lose nothing", test_healthy_learners_lose_nothing},
           {"a slow learner is heard to the end", test_a_slow_learner_is_heard_to_the_end},
@@ -666,6 +693,7 @@ UNIT_MAIN("guard", {"a settled loss", test_learners_of_a_settled_loss_lose_nothi
            test_a_burst_that_most_learners_have_had_is_not_clipped},
           {"claimed steps do not steer the momentum", test_claimed_steps_do_not_steer_the_momentum},
           {"missing learners count for a while", test_missing_learners_count_for_a_while},
+          {"a returning learner is compared with itself", test_a_returning_learner_is_compared_with_itself},
           {"a late push need not agree", test_a_late_push_need_not_agree},
           {"a fragment without votes restores", test_a_fragment_without_votes_restores},
           {"directions are those of the pushes", test_directions_are_those_of_the_pushes})
