@@ -348,10 +348,11 @@ class ClusterWorld(World):
             for pod in self.pods:
                 pod.results.store()
         found, warnings = self.export(self.state)
+        stored = tree(self.state / "artifacts/results")
         for name in sorted(found.keys() | self.truth.keys()):
             content, truth = found.get(name), self.truth.get(name)
             is_named = self.is_named(name, warnings)
-            check(is_named or content is None or (self.state / "artifacts/results" / name).is_file(),
+            check(is_named or content is None or name in stored,
                   f"only an earlier export has {name!r}, and nothing says so")
             if name in self.recent and truth is not None:  # A deletion spares a lost version that it has not seen.
                 self.accepted.pop(name, None)
@@ -362,7 +363,11 @@ class ClusterWorld(World):
             check(is_right or is_bounded or has_cause, f"{name!r} is named for no reason: {warnings}")
             is_held = truth not in (LINK, None) and not name.endswith(tuple(ODD)) and any(
                 self.owns(pod, name) for pod in self.pods) and name not in dead
-            check(is_right or self.is_full or not is_held, f"{name!r} is {content}, although a running pod has it")
+            # An export keeps the only copy of a lost file, even where that is in the way of a stored one.
+            is_blocked = is_named and stored.get(name) == truth and any(
+                one.startswith(f"{name}/") or name.startswith(f"{one}/") for one in found.keys() - stored.keys())
+            check(is_right or is_blocked or self.is_full or not is_held,
+                  f"{name!r} is {content}, although a running pod has it")
             self.right, self.named = self.right + (content == truth), self.named + (content != truth and is_named)
             if name in dead and content != truth:  # Its pod will not store it any more.
                 self.accepted[name] = self.versions[name] | {None} if is_named else {content}
