@@ -82,8 +82,9 @@ ORDER = {
         "saved", "status", "unchanged", "intake", "reconcile", "controller",
     ],
     "cli/supervisor": [
-        "options", "context", "demand", "outcome", "endpoints", "listen", "relay", "ranks", "launch", "children",
-        "faults", "watch", "disturb", "guest", "signals", "display", "commands", "report", "finish", "supervisor",
+        "options", "context", "failures", "demand", "outcome", "endpoints", "listen", "relay", "ranks", "launch",
+        "children", "faults", "watch", "disturb", "guest", "signals", "display", "commands", "report", "finish",
+        "supervisor",
     ],
     "cli/cluster": [
         "job_object", "cluster", "download", "checkpoints", "rollback", "chaos",

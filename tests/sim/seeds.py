@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Runs many seeds of the simulations on all processors: seeds.py --build DIR [--seeds 100000] [--first 1]
 
-Whole ensembles (core_sim), and the operator's controller on a cluster (controller_churn). A seed that fails is printed with the
-command that repeats it, cut down to the faults that it takes."""
+Whole ensembles (core_sim), and the operator's controller on a cluster (controller_churn). A seed that fails
+is printed with the command that repeats it, cut down to the faults that it takes."""
 import argparse
 import os
 import pathlib

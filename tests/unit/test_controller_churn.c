@@ -428,9 +428,22 @@ static void test_a_pod_that_may_restart_is_deleted_before_its_replacement(void)
     calm_down_and_finish(0);
 }
 
+static void test_scavenged_learners_outlast_the_saved_state(void)
+{
+    begin(0);
+    churn.max = 16;
+    churn.scavenges = true;
+    apply_job();
+    await(is_as_wanted, "the job does not grow");
+    stop_operator();
+    PATCH_WITH(job(), "{'status':{'controllerState':'{}'}}");
+    calm_down_and_finish(0);
+}
+
 UNIT_MAIN("controller_churn", {"faults, then as wanted", test_drawn_faults},
           {"the watch lags, then no pod is created twice", test_an_unseen_pod_is_not_created_again},
           {"a learner leaves, then another takes its place", test_a_leaving_learner_keeps_its_place},
+          {"the saved state is lost, then scavenged learners stay", test_scavenged_learners_outlast_the_saved_state},
           {"a pod appears late, then it leaves", test_the_older_of_two_pods_leaves},
           {"a pod that may restart is deleted, then replaced",
            test_a_pod_that_may_restart_is_deleted_before_its_replacement})

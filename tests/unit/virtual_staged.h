@@ -17,7 +17,7 @@
 #define UNTIL_SECONDS 300
 
 struct refusal {
-    const char *method, *part; /* Of the request's line; a NULL `part` refuses nothing. */
+    const char *method, *part; /* They match a request's line. A NULL `part` matches none. */
     enum dl_rc rc;
     const char *message;
     const char *body_part; /* NULL: any body. */
