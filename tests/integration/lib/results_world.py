@@ -354,7 +354,8 @@ class ClusterWorld(World):
             is_named = self.is_named(name, warnings)
             check(is_named or content is None or name in stored,
                   f"only an earlier export has {name!r}, and nothing says so")
-            if name in self.recent and truth is not None:  # A deletion spares a lost version that it has not seen.
+            # A deletion spares a lost version that it has not seen, and so does a write that found no room.
+            if name in self.recent and truth is not None and not (self.is_full and is_named and name not in stored):
                 self.accepted.pop(name, None)
             is_right = content == truth or content in self.accepted.get(name, ())
             is_bounded = name in dead and content in self.recent.get(name, ())
