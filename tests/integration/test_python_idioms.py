@@ -63,13 +63,16 @@ def check_contract(seed, reads):
             check(index < now and (now == first if first else is_near), f"{where}: {index} of {now}")
             tokens, batches = tokens + 10 * pace, batches + 1
             epochs.step(tokens, tokens >= budget, 10)
-        is_cut = tokens >= budget or (first or 0) * step > 2  # By the job's end, or because epochs would be missed.
+        # By the job's end, or because epochs would be missed.
+        left = count - epochs.number - epochs.position - ((first or 0) - batches) * step
+        is_cut = tokens >= budget or (first or 0) * step > 2 or (left < 0.05 + 2 * step and not epochs.is_last)
         check(reads != "before" or batches == first or is_cut, f"{where}: {batches} of {first}")
         check(not is_steady or batches == whole // learners, f"{where}: {batches} in a steady job")
         check(length.read(epochs.loop) == (whole if reads == "earlier" else batches), f"{where}: after training")
         check(len(list(epochs.batches(lambda: range(whole)))) == length.read(epochs.loop) == whole, f"{where}: a pass")
         epochs.advance()
     check(sorted(set(numbers)) == list(range(numbers[0], numbers[-1] + 1)), f"{where}: {numbers}")
+    check(numbers[-1] == count - 1 or step > 0.1, f"{where}: the last epoch never came: {numbers}")
     check(not is_steady or numbers == list(range(count)), f"{where}: {numbers}")
 
 
@@ -77,6 +80,7 @@ def test_length_and_loop_agree_at_any_pace(build):
     def run():
         for seed, reads in itertools.product(range(150), ("earlier", "before", "inside")):
             check_contract(seed, reads)
+        check_contract(299, "before")  # Its promise would take up the last epoch.
 
     with Job(build) as job:
         job.call(run)

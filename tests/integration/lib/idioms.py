@@ -53,7 +53,7 @@ def note_batch(rate, is_counted=True):
         note(rate=rate)
     time.sleep(float(os.environ.get("STEP_SECONDS", 0)))
     if os.path.exists("away") and not os.path.exists(f"signal-{os.getpid()}"):
-        if os.environ["DILOCO_UID"] == "c":
+        if os.path.exists(f"away-{os.environ['DILOCO_UID']}"):
             os.remove("away")
         time.sleep(stretched(0.25))
     if os.path.exists(sign := f"signal-{os.getpid()}"):
@@ -297,6 +297,11 @@ def in_job(build, idiom, disturbance, release=None):
     def start(uid, number, slowness=1, together=2):
         job.fork_learner(uid, number, functools.partial(run, slowness, together))
 
+    def await_start(uid):
+        """The others slow down, so that the start takes only a small part of the budget, as in a long job."""
+        for name in (f"away-{uid}", "away"):
+            (job.folder / name).touch()
+
     budget = EPOCHS * ITEMS * (2 if disturbance == "doubled budget" else 1)
     steady = {"mode": "synchronous", "overlap": 0, "quorum": 2, "interval": 2} if disturbance in STEADY else {}
     with Job(build, budget, data={"leaseSequences": 16}, **{"interval": 4, "heartbeatSeconds": 0.1, **steady}) as job:
@@ -307,13 +312,14 @@ def in_job(build, idiom, disturbance, release=None):
         start("a", 0, together=1 if disturbance == "late join" else 2)
         if disturbance == "late join":
             job.until(lambda: job.status()["tokens"] > FAULT_AT * budget, "the late join")
+            await_start("b")
         start("b", 1, 3 if disturbance == "unequal speeds" else 1)
         if disturbance in ("kill", "brief kill", "notice"):
             job.until(lambda: job.status()["tokens"] > FAULT_AT * budget, "the fault")
             first = job.processes["a.0"]
             (job.folder / f"signal-{first.pid}").write_text("15" if disturbance == "notice" else "9")
-            if disturbance == "brief kill":  # As in a long job, the restart takes only a small part of the budget.
-                (job.folder / "away").touch()
+            if disturbance == "brief kill":
+                await_start("c")
             job.until(lambda: first.poll() is not None, "the end of the first learner")
             start("c", 0)
         for uid in ("b", "c" if "c.0" in job.processes else "a"):

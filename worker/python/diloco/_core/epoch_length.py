@@ -65,9 +65,9 @@ class EpochLength:
             self._is_outdated = False
             return self.whole
         is_after = loop is not None and not loop.is_open
-        if self.is_fixed and is_after and self._share < (1 - self._slack) * self.whole:
+        if self.is_fixed and is_after and loop is not None and loop.limit < self.whole:
             warn_once("len(loader) stays %d, since it may have been read before learner.epochs, but this learner's "
-                      "training loops have about %d batches: for a mean, count the batches", self.whole, self._share)
+                      "training loop had %d batches: for a mean, count the batches", self.whole, loop.drawn)
         self.is_read, length = True, self.reported(loop)
         self._read_between = length if is_after or loop is None else 0
         return length
@@ -124,9 +124,11 @@ class EpochLength:
                 self._share = max(round(drawn / (position - self._start)), 1)
             self._value = max(round(drawn / position), drawn + 1, self._shortest)
 
-    def breaks_promise(self) -> bool:
-        """Call once the job's epoch is over. Return whether the loop must end, or whole epochs would never come."""
-        if self.planned / self._share + min(self._start, 0) <= max(OVERRUN_EPOCHS, OVERRUN_OF_JOB * self._count):
+    def breaks_promise(self, number: int) -> bool:
+        """Call once the job is past this epoch. Return whether the loop must end, or whole epochs would never come."""
+        lasts = self.planned / self._share
+        if (lasts + min(self._start, 0) <= max(OVERRUN_EPOCHS, OVERRUN_OF_JOB * self._count)
+                and number + self._start + lasts < self._count - self._slack):
             return False
         warn_once("a training loop has ended with its epoch after %d batches, although len(loader) was %d before it: "
                   "count the batches, or give training.tokenBudget one pass per epoch", self._trained, self.planned)
