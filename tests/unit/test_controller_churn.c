@@ -105,8 +105,8 @@ static void check_stop(const struct object *pod)
 static enum dl_rc check_and_admit(struct call *call)
 {
     bool is_pod = call->resource == &op_res_pods;
-    const struct object *pod =
-        call->verb == CREATE ? &(struct object){.json = call->body} : find(&op_res_pods, call->name);
+    const struct object requested = {.json = call->body};
+    const struct object *pod = call->verb == CREATE ? &requested : find(&op_res_pods, call->name);
     if (is_pod && (call->verb == CREATE || call->verb == DELETE) && pod != NULL && !has_role(pod, "spare")) {
         churn.changes++;
         call->verb == CREATE ? check_start(pod) : check_stop(pod);
