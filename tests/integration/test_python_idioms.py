@@ -7,6 +7,7 @@ import os
 import random
 import subprocess
 import sys
+from unittest import mock
 
 from lib import idioms
 from lib.ensemble import check, main
@@ -84,6 +85,20 @@ def test_length_and_loop_agree_at_any_pace(build):
 
     with Job(build) as job:
         job.call(run)
+
+
+def test_an_earlier_length_warns_unless_only_the_end_cuts_the_loop(build):
+    def warns(learners, steps):
+        length = EpochLength(40, learners, 2, is_fixed=True)
+        epochs = Epochs(2, 80, 0, None, length)
+        for index in epochs.batches(lambda: range(1, 41)):
+            epochs.step(index * learners, index == steps, 1)
+        with mock.patch("diloco._core.epoch_length.warn_once") as warn:
+            length.read(epochs.loop)
+        return warn.called
+
+    found = {case: warns(*case) for case in itertools.product((1, 2), (10, 80))}
+    check(found == {(1, 10): False, (1, 80): False, (2, 10): True, (2, 80): True}, f"{found}")
 
 
 def test_a_length_that_one_rank_reads_binds_all(build):
@@ -250,6 +265,7 @@ if __name__ == "__main__":
     main([test_the_position_in_an_epoch_is_that_of_ddp, test_a_sample_of_the_table,
           test_the_oracle_tells_the_releases_apart, test_a_length_that_one_rank_reads_binds_all,
           test_a_loader_in_the_state_trains_each_item_once_a_pass,
+          test_an_earlier_length_warns_unless_only_the_end_cuts_the_loop,
           test_length_and_loop_agree_at_any_pace, test_an_earlier_length_is_noticed_in_any_order_of_imports,
           test_a_loader_that_keeps_its_iterator_trains_each_item_once_a_pass,
           test_what_cannot_be_adapted_is_refused_with_the_fix, test_weights_outside_the_model_are_merged_and_exported])

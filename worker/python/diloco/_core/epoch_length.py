@@ -30,6 +30,7 @@ class Loop:
     limit: float = math.inf
     is_open: bool = True
     is_promised: bool = False
+    is_final: bool = False  # The job has ended, or the learner must leave.
 
 
 class EpochLength:
@@ -65,7 +66,8 @@ class EpochLength:
             self._is_outdated = False
             return self.whole
         is_after = loop is not None and not loop.is_open
-        if self.is_fixed and is_after and loop is not None and loop.limit < self.whole:
+        is_shared = self._share < (1 - self._slack) * self.whole
+        if self.is_fixed and is_after and loop and loop.limit < self.whole and (is_shared or not loop.is_final):
             warn_once("len(loader) stays %d, since it may have been read before learner.epochs, but this learner's "
                       "training loop had %d batches: for a mean, count the batches", self.whole, loop.drawn)
         self.is_read, length = True, self.reported(loop)

@@ -50,7 +50,7 @@ class Epochs:
                 is_due = loop.drawn >= length.planned and not self.is_last
         self.is_over = has_ended or (is_due and self._steps >= self._steps_min)
         if self.is_over and loop is not None:
-            loop.limit = loop.drawn
+            loop.limit, loop.is_final = loop.drawn, has_ended
 
     def _train_on(self, loop: Loop) -> None:
         earlier, self.loop, length = self.loop, loop, self.length
