@@ -37,7 +37,8 @@ def main():
             print(output, flush=True)
         if done % 20 == 0 and sys.stdout.isatty():
             print(f"{done} of {done + len(running) + len(work)} parts, {time.monotonic() - start:.0f} s", end="\r", flush=True)
-    print(f"seeds {options.first} to {end - 1} of {' and '.join(PROGRAMS)}: {time.monotonic() - start:.0f} s, "
+    print(f"seeds {options.first} to {end - 1} of core_sim, and one in {PROGRAMS['controller_churn']} of controller_churn: "
+          f"{time.monotonic() - start:.0f} s, "
           f"{failed} parts of {done} failed")
     return 1 if failed > 0 or done == 0 else 0
 
