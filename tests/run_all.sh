@@ -86,6 +86,7 @@ rm -f build/log/test-*.end
 echo "== the output of running steps is in build/log/test-STEP.log"
 tests/deps.sh build wheel || exit 1
 if [ "$tier" = basic ]; then
+    export TIER=basic
     lane 0 pytorch
     tests/deps.sh demo test || exit 1
     in_order build

@@ -6,6 +6,7 @@
 # "unit: N passed, N failed, N skipped", which counts cases.
 #   CASE=WORD       runs only the cases whose names hold the word (unit.h)
 #   CHANGED=1       leaves out a program that has passed since it, or a file that tests read, was last changed
+#   TIER=basic      runs only the first seeds of long simulations (unit.h)
 #   UNIT_JOBS=2     runs so many programs at a time
 #   UNIT_PART=timed or untimed   runs only the programs that use a clock or a timeout, or only the others
 set -u
@@ -65,7 +66,7 @@ run_one() {
             print passed - skipped, (status != 0 && failed == 0 ? 1 : failed + 0), skipped + 0
         }' "$log" > "$results/counts-$name"
 }
-digest() { { cat "$1"; echo "$data"; } | sha256sum | cut -d ' ' -f 1; }
+digest() { { cat "$1"; echo "$data${TIER:-}"; } | sha256sum | cut -d ' ' -f 1; }
 # Tests read samples, schemas, documents and inputs of fuzz targets.
 data=$(find crds docs helm tests/fuzz/corpus -type f -print0 2> /dev/null | LC_ALL=C sort -z | xargs -0 -r cat | sha256sum)
 export data

@@ -19,11 +19,18 @@
 /* For the inner loops of reference arithmetic, which run on one thread. */
 #define UNIT_REFERENCE __attribute__((no_sanitize_thread))
 
-/* How many seeds a simulation runs. A sanitizer makes each up to ten times as slow, and repeats only the first ones. */
+static inline bool unit_is_basic_tier(void)
+{
+    const char *tier = getenv("TIER");
+    return tier != NULL && strcmp(tier, "basic") == 0;
+}
+
+/* How many seeds a simulation runs. `make test` runs only the first ones, and so does a sanitizer, which makes each up
+ * to ten times as slow. */
 #if defined(__SANITIZE_ADDRESS__) || defined(__SANITIZE_THREAD__)
-#define UNIT_SEEDS(all, sanitized) (sanitized)
+#define UNIT_SEEDS(all, first) (first)
 #else
-#define UNIT_SEEDS(all, sanitized) (all)
+#define UNIT_SEEDS(all, first) (unit_is_basic_tier() ? (first) : (all))
 #endif
 
 /* Floats as bits: equal zeros of different sign are not equal here, and a NaN equals itself. */
