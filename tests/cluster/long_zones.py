@@ -37,7 +37,8 @@ def a_job_fills_one_zone_first() -> None:
     with Release("diloco", "diloco-system", replicas=1), emulated.kubelets(), addons.karpenter(), \
             contextlib.ExitStack() as stack, Namespace(GROUP, all_nodes=True) as namespace:
         def offer(zone: str, nodes: int, weight: int) -> None:
-            stack.enter_context(node_pool(GROUP, boot=BOOT, zone=zone, limits={"cpu": 4 * nodes}, weight=weight))
+            limits = {"nodes": nodes, "cpu": 4 * nodes}  # Of a launched kwok node, only the requested cores count.
+            stack.enter_context(node_pool(GROUP, boot=BOOT, zone=zone, limits=limits, weight=weight))
 
         def syncer_zone() -> str:
             return zone_of(namespace.get("pod", f"{JOB}-syncer-0"))
@@ -60,9 +61,7 @@ def a_job_fills_one_zone_first() -> None:
         for zone in (start, ZONES[2]):
             offer(zone, 2, weight=50)  # By itself, Karpenter would take these first.
         check(grows_to(4) == {home: 4}, "the job left a zone that had room")
-        # One at a time, since Karpenter can overrun a pool's limit when it launches several nodes at once.
-        spread = [grows_to(count) for count in range(5, 9)]
-        check(spread[-1] == {home: 4, start: 2, ZONES[2]: 2}, "the job did not fill the other zones")
+        check(grows_to(8) == {home: 4, start: 2, ZONES[2]: 2}, "the job did not fill the other zones")
         trains(namespace, 1, "with the moved syncer")
 
 
