@@ -53,6 +53,8 @@ def wait_for_end(job):
             say(text)
             kube.kubectl(*command, NODES[1], timeout=180)
         phase = json.loads(kube.kubectl("-n", NAMESPACE, "get", "ddj", job, "-o", "json").stdout).get("status", {}).get("phase")
+        if phase == "Succeeded" and events:
+            fail(f"job {job} has finished before this step of the demo: {events[0][1]}")
         if phase in ("Succeeded", "Failed"):
             return phase
         time.sleep(2)
