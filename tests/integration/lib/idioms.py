@@ -52,9 +52,8 @@ def note_batch(rate, is_counted=True):
     if is_counted:
         note(rate=rate)
     time.sleep(float(os.environ.get("STEP_SECONDS", 0)))
-    if os.path.exists("away") and not os.path.exists(f"signal-{os.getpid()}"):
-        if os.path.exists(f"away-{os.environ['DILOCO_UID']}"):
-            os.remove("away")
+    if any(pathlib.Path().glob("away-*")) and not os.path.exists(f"signal-{os.getpid()}"):
+        pathlib.Path(f"away-{os.environ['DILOCO_UID']}").unlink(missing_ok=True)
         time.sleep(stretched(0.25))
     if os.path.exists(sign := f"signal-{os.getpid()}"):
         number = int(pathlib.Path(sign).read_text() or 0)
@@ -299,8 +298,7 @@ def in_job(build, idiom, disturbance, release=None):
 
     def await_start(uid):
         """The others slow down, so that the start takes only a small part of the budget, as in a long job."""
-        for name in (f"away-{uid}", "away"):
-            (job.folder / name).touch()
+        (job.folder / f"away-{uid}").touch()
 
     budget = EPOCHS * ITEMS * (2 if disturbance == "doubled budget" else 1)
     steady = {"mode": "synchronous", "overlap": 0, "quorum": 2, "interval": 2} if disturbance in STEADY else {}
@@ -309,6 +307,9 @@ def in_job(build, idiom, disturbance, release=None):
         (said := job.folder / "logs/warnings.txt").touch()
         if release:
             unpack(release, job.folder)
+        if disturbance == "brief kill":
+            await_start("a")
+            await_start("b")
         start("a", 0, together=1 if disturbance == "late join" else 2)
         if disturbance == "late join":
             job.until(lambda: job.status()["tokens"] > FAULT_AT * budget, "the late join")

@@ -55,20 +55,30 @@ class WarmJob(Ensemble):
         job["spec"]["training"] = {"tokenBudget": tokens, "data": data or {}}
         super().__init__(build, job, text=False)
         os.environ["DILOCO_LIBRARY"] = str(self.bin.parent / "lib" / "libdiloco.so")
-        self._starts = 0
+        self._starts, self._reserved = 0, []
 
     def __enter__(self):
         self.start_syncers()
         return self
+
+    def __exit__(self, *error):
+        for reserved in self._reserved:
+            reserved.close()
+        return super().__exit__(*error)
+
+    def _reserve_port(self):
+        """While the socket is bound, the kernel assigns its port to nobody, but a server may still listen on it."""
+        self._reserved.append(reserved := socket.socket())
+        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reserved.bind(("", 0))
+        return reserved.getsockname()[1]
 
     fork = fork
 
     def fork_learner(self, uid, learner, function, ranks=1):
         """Starts the processes UID.0, UID.1, ... with the environment that `diloco run` would give them."""
         self._starts += 1
-        with socket.socket() as free:
-            free.bind(("127.0.0.1", 0))
-            port = free.getsockname()[1]
+        port = self._reserve_port()
         for rank in range(ranks):
             torchrun = {"RANK": rank, "LOCAL_RANK": rank, "WORLD_SIZE": ranks, "LOCAL_WORLD_SIZE": ranks,
                         "MASTER_ADDR": "127.0.0.1", "MASTER_PORT": port, "GLOO_SOCKET_IFNAME": "lo"}
