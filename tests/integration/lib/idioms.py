@@ -54,7 +54,7 @@ def note_batch(rate, is_counted=True):
     time.sleep(float(os.environ.get("STEP_SECONDS", 0)))
     if any(pathlib.Path().glob("away-*")) and not os.path.exists(f"signal-{os.getpid()}"):
         pathlib.Path(f"away-{os.environ['DILOCO_UID']}").unlink(missing_ok=True)
-        time.sleep(stretched(0.25))
+        time.sleep(stretched(0.25, ample=1))
     if os.path.exists(sign := f"signal-{os.getpid()}"):
         number = int(pathlib.Path(sign).read_text() or 0)
         if number:
@@ -307,7 +307,7 @@ def in_job(build, idiom, disturbance, release=None):
         (said := job.folder / "logs/warnings.txt").touch()
         if release:
             unpack(release, job.folder)
-        if disturbance == "brief kill":
+        if disturbance not in (*STEADY, "late join"):
             await_start("a")
             await_start("b")
         start("a", 0, together=1 if disturbance == "late join" else 2)
@@ -326,6 +326,7 @@ def in_job(build, idiom, disturbance, release=None):
         for uid in ("b", "c" if "c.0" in job.processes else "a"):
             job.result(f"{uid}.0")
         job.wait_exit("syncer-0", 120)
+        check(release or "no longer waits" not in job.log("syncer-0"), "a learner idled while the job needed its items")
         audit = json.loads((job.folder / "state-0/status.json").read_text())["audit"]
         return outcome(job), [*said.read_text().splitlines(), *audit.get("warnings", {}).values()]
 

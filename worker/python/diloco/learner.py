@@ -203,7 +203,7 @@ class Learner(BaseLearner, Member):
                 if self._steps == steps and self.ended is None:
                     raise library.Error("an epoch has passed without a call of learner.step, so the job cannot end")
                 if self._has_trained_its_part():  # The loop's last batches took no step.
-                    self._await_end()
+                    self._await_budget()
                 epochs.advance()
                 if loader is None and epochs.is_behind and self._steps - steps > STEPS_MIN:
                     library.warn_once("the script's epochs last longer than the job's, so the last ones will not "
@@ -251,7 +251,7 @@ class Learner(BaseLearner, Member):
         self._advance(report.tokens, lambda: self._step(*report))
         self._raise_if_lost()
         if self._has_trained_its_part():
-            self._await_end()
+            self._await_budget()
 
     def _follow_job(self) -> None:
         if self.ended is None:

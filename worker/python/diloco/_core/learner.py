@@ -23,6 +23,7 @@ from .tensors import roles_text
 REFUSED_MAX, REFUSED_MOST = 16, 512
 # A learner that has nothing left to train waits so long for the job to begin its end, and so long for the end itself.
 IDLE_SECONDS_MAX, ENDING_SECONDS_MAX, IDLE_STEP_SECONDS = 15.0, 1800.0, 0.01
+FINAL_PUSHES_MAX = 3  # Of each fragment, from a spent budget to the end: a late one, the open round's and the last.
 PLANNED_FLUSH_SECONDS = 60.0  # For the last pushes of the learner that stores its state before a suspension.
 VOTE_SECONDS = 1.0  # A vote to finish is repeated, since a syncer forgets it with the connection.
 
@@ -31,6 +32,7 @@ class BaseLearner(BaseMember):
     """A subclass sets `_progress` and `_notice` once it has joined, and counts its own `_steps`."""
 
     _LOOP_ENDS = "step() returns False"
+    _has_waited = False
     _progress: Progress
     _notice: Any = None
     _audit: Audit | None = None
@@ -146,19 +148,29 @@ class BaseLearner(BaseMember):
             result = library.LEFT
         return result
 
+    def _await_budget(self) -> None:
+        """Wait for the end only once: a job that goes on needs this learner, to make up for lost or rejected steps."""
+        if not self._has_waited:
+            self._has_waited = True
+            self._await_end()
+
     def _await_end(self) -> None:
         """Takes part in the job's last rounds without training."""
         began, pushes = time.monotonic(), self.info.pushes_total
-        asked = began
+        asked, within_budget = began, pushes
 
         def idle() -> tuple[int, bytes]:
-            nonlocal asked
+            nonlocal asked, within_budget
             is_ending = self._link.library.diloco_is_ending(self._link.handle)
             time.sleep(IDLE_STEP_SECONDS)
             now = time.monotonic()
             if self._vote_due is not None and self.info.pushes_total == pushes:
                 asked = now  # A vote leaves with the next push, which can be a whole interval away.
-            return int(now - began < ENDING_SECONDS_MAX and (bool(is_ending) or now - asked < IDLE_SECONDS_MAX)), b""
+            if not 0 < self.info.token_budget <= self.info.tokens_all:
+                within_budget = self.info.pushes_total
+            goes_on = (now - asked >= IDLE_SECONDS_MAX
+                       or self.info.pushes_total - within_budget > FINAL_PUSHES_MAX * self._exchange.fragments)
+            return int(now - began < ENDING_SECONDS_MAX and (bool(is_ending) or not goes_on)), b""
 
         exchanges = None
         while self.ended is None and self._same(idle)[0]:

@@ -22,6 +22,11 @@ class Tasks(abc.ABC):
         self.failure: BaseException | None = None  # Raised again when libdiloco's function has returned.
         self._flights: dict[int, Any] = {}
 
+    @property
+    def fragments(self) -> int:
+        """The number of fragments that have had a task."""
+        return len(self._flights)
+
     def callbacks(self) -> library.Shards:
         """Return the argument of diloco_use_shards, which must live as long as the link."""
         return library.Shards(struct_size=ctypes.sizeof(library.Shards), wait=library.Wait(self.guarded(self._wait)),

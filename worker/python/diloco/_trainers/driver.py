@@ -65,16 +65,15 @@ class Driver:
         self.plan, self.is_replanned = plan, plan.join(self.learner)
         self.first_step = 0 if frozen else plan.place
         self._signals: _Signals | None = None
-        self._has_waited = self.has_asked = False
+        self.has_asked = False
 
     def step(self, tokens: int, loss: Any) -> bool:
         """Report an optimizer step, and return whether training goes on. It ends exactly with the budget if it can."""
         self._signals = self._signals or _Signals()  # Frameworks install their handlers after the learner is created.
         learner = self.learner
         goes_on = learner.step(tokens, loss)
-        if goes_on and not self._has_waited and 0 < learner.info.token_budget <= learner._progress.certain:
-            self._has_waited = True  # The job goes on if it has rejected some of these tokens.
-            learner._await_end()
+        if goes_on and 0 < learner.info.token_budget <= learner._progress.certain:
+            learner._await_budget()
         self.plan.step()
         return learner.ended is None
 
