@@ -101,6 +101,15 @@ def test_an_earlier_length_warns_unless_only_the_end_cuts_the_loop(build):
     check(found == {(1, 10): False, (1, 80): False, (2, 10): True, (2, 80): True}, f"{found}")
 
 
+def test_a_slow_first_step_breaks_no_promise(build):
+    length = EpochLength(80, 2, 4, is_fixed=False)
+    epochs = Epochs(4, 320, 200, None, length)
+    promised = length.read(None)
+    for count in epochs.batches(lambda: range(1, 81)):
+        epochs.step(240 + 2 * count, False, 1)
+    check(count == promised, f"{count} of {promised} batches")
+
+
 def test_a_length_that_one_rank_reads_binds_all(build):
     def script():
         torch.distributed.init_process_group("gloo")
@@ -265,7 +274,7 @@ if __name__ == "__main__":
     main([test_the_position_in_an_epoch_is_that_of_ddp, test_a_sample_of_the_table,
           test_the_oracle_tells_the_releases_apart, test_a_length_that_one_rank_reads_binds_all,
           test_a_loader_in_the_state_trains_each_item_once_a_pass,
-          test_an_earlier_length_warns_unless_only_the_end_cuts_the_loop,
+          test_an_earlier_length_warns_unless_only_the_end_cuts_the_loop, test_a_slow_first_step_breaks_no_promise,
           test_length_and_loop_agree_at_any_pace, test_an_earlier_length_is_noticed_in_any_order_of_imports,
           test_a_loader_that_keeps_its_iterator_trains_each_item_once_a_pass,
           test_what_cannot_be_adapted_is_refused_with_the_fix, test_weights_outside_the_model_are_merged_and_exported])

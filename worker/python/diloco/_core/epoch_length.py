@@ -18,6 +18,7 @@ from .library import announce, warn_once
 SLACK_OF_EPOCH, SLACK_OF_JOB, SLACK_STEPS = 0.05, 0.01, 2  # How far the job may stray from the plan.
 # The first plan assumes that an epoch is one pass. A promise is broken if it would last longer than both of these.
 OVERRUN_EPOCHS, OVERRUN_OF_JOB = 2.5, 0.05
+LAST_EPOCH_MIN = 0.3  # It is also broken if it would outlast the job, once only this share of the last epoch is left.
 MEASURED_SHARE, MEASURED_BATCHES = 0.5, 8  # For a pace. The job's position jumps with the first reports.
 LENGTH_MIN = 100  # Or half a share. Scripts accumulate batches, and log at every `len(loader) // 100`.
 
@@ -126,11 +127,12 @@ class EpochLength:
                 self._share = max(round(drawn / (position - self._start)), 1)
             self._value = max(round(drawn / position), drawn + 1, self._shortest)
 
-    def breaks_promise(self, number: int) -> bool:
+    def breaks_promise(self, number: int, position: float) -> bool:
         """Call once the job is past this epoch. Return whether the loop must end, or whole epochs would never come."""
         lasts = self.planned / self._share
-        if (lasts + min(self._start, 0) <= max(OVERRUN_EPOCHS, OVERRUN_OF_JOB * self._count)
-                and number + self._start + lasts < self._count - self._slack):
+        takes_last = (number + position >= self._count - LAST_EPOCH_MIN
+                      and number + self._start + lasts >= self._count - self._slack)
+        if lasts + min(self._start, 0) <= max(OVERRUN_EPOCHS, OVERRUN_OF_JOB * self._count) and not takes_last:
             return False
         warn_once("a training loop has ended with its epoch after %d batches, although len(loader) was %d before it: "
                   "count the batches, or give training.tokenBudget one pass per epoch", self._trained, self.planned)

@@ -45,7 +45,7 @@ class Epochs:
         if length is not None and loop is not None:
             length.step(loop.drawn, self.position, own_tokens * self.count / self._budget)
             if loop.is_promised:
-                is_due = is_due and (self.is_complete or length.breaks_promise(self.number))
+                is_due = is_due and (self.is_complete or length.breaks_promise(self.number, self.position))
             elif length.holds:
                 is_due = loop.drawn >= length.planned and not self.is_last
         self.is_over = has_ended or (is_due and self._steps >= self._steps_min)
