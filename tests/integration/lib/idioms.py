@@ -52,9 +52,10 @@ def note_batch(rate, is_counted=True):
     if is_counted:
         note(rate=rate)
     time.sleep(float(os.environ.get("STEP_SECONDS", 0)))
-    if any(pathlib.Path().glob("away-*")) and not os.path.exists(f"signal-{os.getpid()}"):
-        pathlib.Path(f"away-{os.environ['DILOCO_UID']}").unlink(missing_ok=True)
-        time.sleep(stretched(0.25, ample=1))
+    pathlib.Path(f"away-{os.environ.get('DILOCO_UID')}").unlink(missing_ok=True)
+    end = time.monotonic() + stretched(0.25, ample=1)
+    while time.monotonic() < end and any(pathlib.Path().glob("away-*")) and not os.path.exists(f"signal-{os.getpid()}"):
+        time.sleep(0.02)
     if os.path.exists(sign := f"signal-{os.getpid()}"):
         number = int(pathlib.Path(sign).read_text() or 0)
         if number:
