@@ -5,6 +5,7 @@ loops' lengths and the files written, or else warn with the fix. A warning is no
 package of an earlier release."""
 import functools
 import importlib
+import itertools
 import json
 import math
 import os
@@ -27,6 +28,8 @@ from torch.utils.data import DataLoader, DistributedSampler
 EPOCHS, BATCH, ITEMS, STEP_SECONDS = 4, 4, 320, 0.025
 DISTURBANCES = ("undisturbed", "doubled budget", "kill", "notice", "late join", "unequal speeds")
 STEADY, FAULT_AT = DISTURBANCES[:2], 0.35
+SIGNALS = {"kill": signal.SIGKILL, "brief kill": signal.SIGKILL, "notice": signal.SIGTERM}
+_batches = itertools.count(1)  # A learner times its own fault, since a report and a poll come late on a busy machine.
 SHIFT, TOLERANCE, SHARE = 0.04, 0.05, 0.95  # Shares of the progress, the peak rate, and the steps that must agree.
 RELEASES = {"0.4.0": "b0d51ec3", "0.5.0": "7c8f3435"}
 
@@ -54,13 +57,12 @@ def note_batch(rate, is_counted=True):
     time.sleep(float(os.environ.get("STEP_SECONDS", 0)))
     pathlib.Path(f"away-{os.environ.get('DILOCO_UID')}").unlink(missing_ok=True)
     end = time.monotonic() + stretched(0.25, ample=1)
-    while time.monotonic() < end and any(pathlib.Path().glob("away-*")) and not os.path.exists(f"signal-{os.getpid()}"):
+    while time.monotonic() < end and any(pathlib.Path().glob("away-*")):
         time.sleep(0.02)
-    if os.path.exists(sign := f"signal-{os.getpid()}"):
-        number = int(pathlib.Path(sign).read_text() or 0)
-        if number:
-            os.remove(sign)
-            signal.raise_signal(number)
+    if (fault := os.environ.get("FAULT")) and next(_batches) == round(FAULT_AT * EPOCHS * ITEMS / BATCH / 2):
+        if fault == "brief kill":
+            pathlib.Path("away-c").touch()
+        signal.raise_signal(SIGNALS[fault])
 
 
 def start_together():
@@ -288,6 +290,8 @@ def in_job(build, idiom, disturbance, release=None):
     def run(slowness, together):
         os.environ.update(STEP_SECONDS=str(slowness * STEP_SECONDS), TOGETHER=str(together),
                           DILOCO_JOB_FILE="job.json", DILOCO_RESULTS_DIR="results")
+        if disturbance in SIGNALS and os.environ["DILOCO_UID"] == "a":
+            os.environ["FAULT"] = disturbance
         if release:
             import_unpacked()
         else:
@@ -316,13 +320,9 @@ def in_job(build, idiom, disturbance, release=None):
             job.until(lambda: job.status()["tokens"] > FAULT_AT * budget, "the late join")
             await_start("b")
         start("b", 1, 3 if disturbance == "unequal speeds" else 1)
-        if disturbance in ("kill", "brief kill", "notice"):
-            job.until(lambda: job.status()["tokens"] > FAULT_AT * budget, "the fault")
-            first = job.processes["a.0"]
-            (job.folder / f"signal-{first.pid}").write_text("15" if disturbance == "notice" else "9")
-            if disturbance == "brief kill":
-                await_start("c")
-            job.until(lambda: first.poll() is not None, "the end of the first learner")
+        if disturbance in SIGNALS:
+            job.until(lambda: job.processes["a.0"].poll() is not None, "the end of the first learner")
+            check(job.status()["phase"] != "Ended", "the job has ended before its fault")
             start("c", 0)
         for uid in ("b", "c" if "c.0" in job.processes else "a"):
             job.result(f"{uid}.0")
