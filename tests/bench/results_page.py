@@ -353,7 +353,7 @@ def scale(figure: Figures) -> list[str]:
             "with fewer parameters, and makes each byte as much slower. Merging and the learners' arithmetic are free "
             "in it. The syncers have the sizes that the operator chooses. It assumes "
             "eight cores for a learner and two for a syncer. The job declares pretraining, and shortens the warm-up to "
-            "100 steps. After that, the 8 B job grows from 4 to 16 learners, four at a time; the 70 B job has eight. "
+            "60 steps. After that, the 8 B job grows from 4 to 16 learners, four at a time; the 70 B job has eight. "
             "Then one learner is killed and replaced. Figures are means of three runs. Hourly prices are $2.25 for a "
             "GPU, $0.033 for a core and $0.00375 for a GiB of memory; a GiB of disk costs $0.08 a month.",
             table(["Scale model", "8 B, steps of 1 s", "70 B, steps of 5 s"], (
