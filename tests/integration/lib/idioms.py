@@ -28,6 +28,7 @@ from torch.utils.data import DataLoader, DistributedSampler
 EPOCHS, BATCH, ITEMS, STEP_SECONDS = 4, 4, 320, 0.025
 DISTURBANCES = ("undisturbed", "doubled budget", "kill", "notice", "late join", "unequal speeds")
 STEADY, FAULT_AT = DISTURBANCES[:2], 0.35
+LEAD_MAX = 4
 SIGNALS = {"kill": signal.SIGKILL, "brief kill": signal.SIGKILL, "notice": signal.SIGTERM}
 _batches = itertools.count(1)  # A learner times its own fault, since a report and a poll come late on a busy machine.
 SHIFT, TOLERANCE, SHARE = 0.04, 0.05, 0.95  # Shares of the progress, the peak rate, and the steps that must agree.
@@ -50,18 +51,23 @@ def notes(folder):
     return sorted(map(json.loads, lines), key=lambda one: one["time"])
 
 
+def is_ahead(own):
+    """Where learners must keep an equal pace, the size of a file counts the batches of each."""
+    return any(os.path.getsize(own) > other.stat().st_size + LEAD_MAX for other in pathlib.Path().glob("batches-*"))
+
+
 def note_batch(rate, is_counted=True):
     """Also takes the time of a step, and brings the cell's fault."""
     if is_counted:
         note(rate=rate)
     time.sleep(float(os.environ.get("STEP_SECONDS", 0)))
     pathlib.Path(f"away-{os.environ.get('DILOCO_UID')}").unlink(missing_ok=True)
+    if os.path.exists(own := f"batches-{os.environ.get('DILOCO_LEARNER')}"):
+        os.truncate(own, os.path.getsize(own) + 1)
     end = time.monotonic() + stretched(0.25, ample=1)
-    while time.monotonic() < end and any(pathlib.Path().glob("away-*")):
+    while time.monotonic() < end and (any(pathlib.Path().glob("away-*")) or is_ahead(own)):
         time.sleep(0.02)
     if (fault := os.environ.get("FAULT")) and next(_batches) == round(FAULT_AT * EPOCHS * ITEMS / BATCH / 2):
-        if fault == "brief kill":
-            pathlib.Path("away-c").touch()
         signal.raise_signal(SIGNALS[fault])
 
 
@@ -315,6 +321,9 @@ def in_job(build, idiom, disturbance, release=None):
         if disturbance not in (*STEADY, "late join"):
             await_start("a")
             await_start("b")
+        if disturbance == "brief kill":
+            for number in range(2):
+                (job.folder / f"batches-{number}").touch()
         start("a", 0, together=1 if disturbance == "late join" else 2)
         if disturbance == "late join":
             job.until(lambda: job.status()["tokens"] > FAULT_AT * budget, "the late join")
