@@ -169,7 +169,8 @@ def preemptions(figure: Figures, simulated: Section) -> Section:
          "and *regions* has three such zones. Kept work is the fraction of the steps that the available machines "
          "could have taken which ends up in the model. Regions are 100 ms apart"
          + ("." if is_delayed else ", except for the other systems in the rows with notice or 40 Gbit/s."),
-         f"Our joiners take at least {figure('preempt_join_seconds'):.0f} s, about as in the [scale model]({SCALE_LINK})."
+         f"Our joiners take at least {figure('preempt_join_seconds'):.0f} s, about as in the "
+         f"[scale model]({SCALE_LINK})."
          + (" The second table is from runs in which only the links limited them, which favors us."
             if are_times_older else ""),
          table(["Kept work", *SYSTEMS.values()], by_case(kept, list(SYSTEMS))),

@@ -37,7 +37,7 @@ def a_job_fills_one_zone_first() -> None:
     with Release("diloco", "diloco-system", replicas=1), emulated.kubelets(), addons.karpenter(), \
             contextlib.ExitStack() as stack, Namespace(GROUP, all_nodes=True) as namespace:
         def offer(zone: str, nodes: int, weight: int) -> None:
-            limits = {"nodes": nodes, "cpu": 4 * nodes}  # Of a launched kwok node, only the requested cores count.
+            limits = {"nodes": nodes, "cpu": 4 * nodes}  # A launched kwok node reports only the requested cores.
             stack.enter_context(node_pool(GROUP, boot=BOOT, zone=zone, limits=limits, weight=weight))
 
         def syncer_zone() -> str:

@@ -23,7 +23,7 @@ from .tensors import roles_text
 REFUSED_MAX, REFUSED_MOST = 16, 512
 # A learner that has nothing left to train waits so long for the job to begin its end, and so long for the end itself.
 IDLE_SECONDS_MAX, ENDING_SECONDS_MAX, IDLE_STEP_SECONDS = 15.0, 1800.0, 0.01
-FINAL_PUSHES_MAX = 3  # Of each fragment, from a spent budget to the end: a late one, the open round's and the last.
+FINAL_PUSHES_MAX = 3  # Per fragment, from a spent budget to the end: a late one, the open round's and the last.
 PLANNED_FLUSH_SECONDS = 60.0  # For the last pushes of the learner that stores its state before a suspension.
 VOTE_SECONDS = 1.0  # A vote to finish is repeated, since a syncer forgets it with the connection.
 
