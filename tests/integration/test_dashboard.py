@@ -63,7 +63,8 @@ def shows_the_loss(learner):
 
 
 def test_history_shows_the_lost_and_the_newcomer(build):
-    with Run(build, manifest(TEXT, **ENDLESS), PACED) as run:
+    slow = ["--learner-arg", "--step-seconds", "--learner-arg", "0.1"]  # The case mostly waits for timers.
+    with Run(build, manifest(TEXT, **ENDLESS), slow) as run:
         wait(lambda: ADDRESS.search(run.text()), 30, "the page's address")
         page = Page(run.text())
         page.keeps_strangers_out()
