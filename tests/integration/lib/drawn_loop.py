@@ -81,9 +81,11 @@ class Loop:
     def step_seconds(self, learner):
         """Learners crawl while one is still starting, so that the budget outlasts its start on a busy machine. They
         also crawl at the end, since they train until they hear of it and a busy machine delays that message."""
-        joined = len(list(pathlib.Path().glob("*.steps"))) - 1
-        if joined < self.learners + pathlib.Path("killed").exists():
+        records = [path for path in pathlib.Path().glob("*.steps") if path.stem != "alone"]
+        if len(records) < self.learners + pathlib.Path("killed").exists():
             return 0.3
+        if sum(path.read_text().count("\n") for path in records) * BATCH > EPOCHS * self.items:
+            return 0.5 * self.slowness[learner.info.learner]  # `learner.progress` lags while the syncer stalls.
         if learner.progress >= 0.96:
             return 0.15 * self.slowness[learner.info.learner]
         return STEP_SECONDS * self.slowness[learner.info.learner] if self.learners > 1 else STEP_SECONDS / 4
