@@ -87,6 +87,10 @@ def check_rates(result):
               for epoch, _, rate in result["epochs"]), f"{result}")
 
 
+def takeovers(job, *names):
+    return [job.log(name).count("became the main one in epoch") for name in names]
+
+
 def accelerated(loader):
     import accelerate
 
@@ -114,6 +118,7 @@ def test_a_stateless_joiner_finds_the_rate_of_its_epoch(build):
         job.wait_exit("syncer-0", 60)
         status = (job.folder / "state-0/status.json").read_text()
         check(result["epochs"][0][0] >= 2 and "joined the running job without: counter." in status, f"{result}")
+        check(f"became the main one in epoch {result['epochs'][0][0]}:" in job.log("second.0"), job.log("second.0"))
 
 
 def test_a_joiner_continues_the_epoch_and_the_state_and_succeeds_the_main_learner(build):
@@ -129,6 +134,7 @@ def test_a_joiner_continues_the_epoch_and_the_state_and_succeeds_the_main_learne
         check(abs(first["sum"] - first["steps"]) < 8 and first["large"] == 2**40 + 1 + first["steps"], f"{first}")
         at_start = [(job.folder / f"joined-{job.processes[name].pid}").read_text() for name in ("first.0", "second.0")]
         check(at_start == ["True", "False"] and result["is_main"] and first["7"] == [None, "text"], f"{at_start}")
+        check(takeovers(job, "first.0", "second.0") == [0, 1], job.log("second.0"))
 
 
 def on_two_ranks(is_sharded, leaves_in=None):
@@ -179,6 +185,7 @@ def test_ranks_share_epochs_and_state_and_only_one_is_main(build):
         job.until(lambda: job.status()["tokens"] > ITEMS, "the second epoch")
         job.fork_learner("second", 1, functools.partial(on_two_ranks, False), ranks=2)
         results = [job.result(f"{uid}.{rank}") for uid in ("first", "second") for rank in range(2)]
+        check(takeovers(job, "first.0", "first.1", "second.0", "second.1") == [0, 0, 1, 0], job.log("second.0"))
     check([one["first"]["is_main"] for one in results] == [True, False, False, False], f"{results}")
     check([one["is_main"] for one in results] == [False, False, True, False], f"{results}")
     check(results[0]["epochs"] == results[1]["epochs"] and results[2]["epochs"] == results[3]["epochs"], f"{results}")

@@ -193,13 +193,17 @@ class Learner(BaseLearner, Member):
             _set_class(loader, type(kind.__name__, (kind,), methods))
             if length is not None and state.schedule is not None:
                 state.schedule.replace_functions(length.shield)
-        ours, state.has_epochs = type(loader), True
+        ours, state.has_epochs, was_main = type(loader), True, False
         try:
             while self.ended is None:
                 state.epoch, steps = epochs.number, self._steps
                 if state.schedule is not None:
                     state.schedule.begin_epoch(epochs.number)
                 yield epochs.number
+                if self.is_main and not was_main and epochs.number > 0:
+                    library.announce("this learner became the main one in epoch %d: if its predecessor left during an "
+                                     "earlier epoch, that epoch's files are missing", epochs.number)
+                was_main = self.is_main
                 if self._steps == steps and self.ended is None:
                     raise library.Error("an epoch has passed without a call of learner.step, so the job cannot end")
                 if self._has_trained_its_part():  # The loop's last batches took no step.
