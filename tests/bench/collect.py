@@ -122,7 +122,7 @@ unbounded("large_donor_memory", "<=", "a donor's peak memory while it serves a j
 unbounded("syncer_cores_per_billion", "<=",
           "cores of a syncer per billion parameters, with four learners and steps of 1 s")
 unbounded("links_merged_min", ">=", "slow links: share of the worst learner's tokens that reached the model")
-unbounded("links_overwrite_700k_misprediction", "<=",
+unbounded("links_overwrite_700k_misprediction links_overwrite_350k_misprediction", "<=",
           "slow links with `apply: overwrite`: error of the predicted merged share, in points")
 unbounded("jax_mixed_loss", "<=",
           "two JAX and two PyTorch learners, one at half speed: final loss, to four PyTorch learners")
