@@ -297,8 +297,7 @@ def cost(figure: Figures) -> list[str]:
             ["Merged share of 1,000 learners of 24 k parameters", percent(figure("cost_merged_1000"), 1)]]),
         "The first two rows are means of three seeds with the 68 k-parameter model, whose jobs filled both cores. The "
         "slow disk costs loss because it prevents the frequent merges of the sync warm-up. "
-        "The others are single runs with learners that sleep. The one with 64 learners ran on a busy machine, which "
-        "lengthened its interval. "
+        "The others are single runs with learners that sleep. "
         + figure.source("cost")]
 
 
