@@ -124,7 +124,8 @@ def failures(figure: Figures) -> Section:
          table(["Event", "Result"], [
              ["Time to a joiner's first merged push, relative to the transfer time of its 1 GiB of state at 1 Gbit/s",
               f"{figure('recovery_first_push'):.2f}"],
-             ["The other learners' round rate meanwhile, on shared cores", percent(figure("recovery_others_rate"))],
+             ["The other learners' round rate meanwhile, on shared cores",
+              percent(figure("recovery_others_rate_shared"))],
              ["A remote site's time to its first step, relative to the transfer time of the model in float32",
               f"{figure('sites_join_ratio'):.2f}"],
              ["Merged share of a site that was cut off for 20 s", percent(figure("sites_merged_min"))],
