@@ -5,7 +5,8 @@ Two questions, asked with copies of the sources of the cores (the sources themse
 
 - Is each planted mistake found? Every entry of FAULTS is one that somebody could make. The copies have all of them,
   each behind a switch, and are linked to the same test programs that run in every test. Each mistake is switched on
-  alone, and its program has to fail within its usual seeds.
+  alone, and its program has to fail within its usual seeds. Directed tests do not count, since they find only the
+  mistakes for which they were written.
 - Is each move of the state machines made? Every move that the tables in MACHINES allow is counted. Those that no seed
   makes are listed, and are a fault unless UNREACHED says why.
 
@@ -23,6 +24,21 @@ import time
 ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
 SECONDS_MAX = 600  # For one mistake, on a busy machine.
 LIBRARIES = "-lcunit -lcjson -lcurl -lssl -lcrypto -lyaml -lz -lm -lpthread".split()
+
+# The case of each test program that draws seeds.
+DRAWN = {
+    "controller_churn": "faults, then as wanted",
+    "controller_edits": "a job is edited, then settles as a new one",
+    "controller_overlap": "events overlap, then the job trains on",
+    "controller_sim": "faults lose no weights, and then the job finishes",
+    "core_sim": "faults, then the job finishes",
+    "failover_sim": "failovers, then the job finishes",
+    "liveness_sim": "cuts at each stage, then everyone delivers",
+    "machines_sim": "faults, then each network shares one relay",
+    "site_sim": "seeds: faults, then costs return",
+}
+# This program has no seeds. Its mistake has to fail the named case, and is left out of the figures.
+DIRECTED = {"controller_rollout": "a job resumes from a rollback, then keeps its proven template"}
 
 # Test program, source, what is wrong, the right text, the wrong one. ON stands for "the mistake is switched on". What
 # only a learner can meet that breaks the protocol is not here, since simulated learners keep to it. Unit tests have
@@ -199,9 +215,10 @@ def link(build, folder, objects):
 def run(program, number, moves="/dev/null"):
     """Returns whether the program found something, and the seconds that it took."""
     start = time.monotonic()
+    environment = {**os.environ, "PLANTED": str(number), "CASE": (DRAWN | DIRECTED)[program.name], "SIM_WHOLE": "1",
+                   "MOVES": str(moves)}
     try:
-        done = subprocess.run([program], env={**os.environ, "PLANTED": str(number), "CASE": "then", "SIM_WHOLE": "1", "MOVES": str(moves)}, capture_output=True,
-                              timeout=SECONDS_MAX, check=False)
+        done = subprocess.run([program], env=environment, capture_output=True, timeout=SECONDS_MAX, check=False)
     except subprocess.TimeoutExpired:
         return False, SECONDS_MAX
     return done.returncode != 0, time.monotonic() - start
@@ -236,13 +253,15 @@ def main():
             if run(folder / program, 0, folder / f"{program}.moves")[0]:
                 sys.exit(f"selftest.py: {program} fails without any mistake")
         moves, made = tell_moves(folder / "core_sim.moves")
-        found = chosen = 0
+        found = chosen = missed = 0
         for number, (program, source, what, _, _) in enumerate(FAULTS, 1):
             if number == number_of(what) and options.only in f"{source} {what}":
                 is_found, seconds = run(folder / program, number)
-                chosen += 1
-                found += is_found
-                print(f"  {'found' if is_found else 'MISSED'}  {seconds:5.1f} s  {source}: {what}", flush=True)
+                chosen += program in DRAWN
+                found += is_found and program in DRAWN
+                missed += not is_found
+                print(f"  {'found' if is_found else 'MISSED'}  {seconds:5.1f} s  {source}: {what}"
+                      f"{'' if program in DRAWN else ' (directed test, not counted)'}", flush=True)
     print(f"planted faults: {found} of {chosen} found")
     results = build.parent / "results"
     results.mkdir(exist_ok=True)
@@ -251,7 +270,7 @@ def main():
                {"name": "moves", "value": moves, "unit": "moves"},
                {"name": "moves_made", "value": made, "unit": "moves", "ratio_to": "moves", "ratio": made / moves}]
     (results / "sim.json").write_text(json.dumps(figures, indent=1) + "\n")
-    return 0 if found == chosen > 0 and made == moves else 1
+    return 0 if missed == 0 and chosen > 0 and made == moves else 1
 
 
 if __name__ == "__main__":
