@@ -17,8 +17,9 @@
 
 #define TOKEN_BYTES 16
 #define TOKEN_TEXT (2 * TOKEN_BYTES + 1)
-#define FRESH_NS DL_NS_PER_SECOND /* However many look at a job, it is asked only so often. */
-#define RECENT_SECONDS 30.0       /* As far back the syncers' recent history reaches for sure. */
+#define FRESH_NS DL_NS_PER_SECOND        /* However many look at a job, it is asked only so often. */
+#define SITES_NS (10 * DL_NS_PER_SECOND) /* All shards are asked for these. */
+#define RECENT_SECONDS 30.0              /* As far back the syncers' recent history reaches for sure. */
 #define CAREFUL_HEADERS                                                                                                \
     "Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\nX-Frame-Options: deny\r\n"                          \
     "Referrer-Policy: no-referrer\r\n"
@@ -27,6 +28,8 @@ struct job {
     struct op_target *target;
     char *texts[2]; /* Whole, recent; as they were told last. */
     int64_t made_ns[2];
+    char *sites; /* A JSON object with the sums over all shards; NULL: there are none. */
+    int64_t sites_ns;
 };
 
 struct op_dashboard {
@@ -77,6 +80,45 @@ static enum dl_rc ask(struct op_target *target, bool recent, char **text, struct
     return DL_OK;
 }
 
+static char *ask_sites(struct op_target *target)
+{
+    struct dl_err ignored;
+    uint32_t shards = 0;
+    char *text = NULL;
+    if (target->ops->shards(target, &shards, &ignored) != DL_OK || shards == 1) {
+        return NULL;
+    }
+    struct op_view *view = NULL;
+    if (op_view_new(&view, &ignored) == DL_OK && target->ops->view(target, view, &ignored) == DL_OK &&
+        view->status.shards_heard == shards) {
+        struct dl_json_out out;
+        dl_json_out_init(&out);
+        dl_json_object_begin(&out, NULL);
+        dl_record_put_array(&dl_site_record, "jobSites", view->status.sites.items, view->status.sites.count,
+                            DL_FORM_JOB, &out);
+        dl_json_object_end(&out);
+        text = dl_json_finish(&out);
+    }
+    op_view_free(view);
+    return text;
+}
+
+/* The history is shard 0's, but the bill is the sum over all shards. */
+static void add_job_sites(struct job *job, int64_t now_ns, char **history)
+{
+    if (job->sites_ns == 0 || now_ns - job->sites_ns >= SITES_NS) {
+        free(job->sites);
+        job->sites = ask_sites(job->target);
+        job->sites_ns = now_ns;
+    }
+    char *joined = NULL;
+    if (job->sites != NULL && **history == '{' &&
+        asprintf(&joined, "%.*s,%s", (int)strlen(job->sites) - 1, job->sites, *history + 1) >= 0) {
+        free(*history);
+        *history = joined;
+    }
+}
+
 /* --- requests ----------------------------------------------------------------------------------------------------- */
 
 /* The number behind `name` (with its `=`) in a query, or `otherwise`. */
@@ -119,6 +161,7 @@ static void answer_history(struct job *job, struct dl_answer *answer)
             dl_buf_puts(&answer->body, err.text);
             return;
         }
+        add_job_sites(job, now_ns, &text);
         free(job->texts[recent]);
         job->texts[recent] = text;
         job->made_ns[recent] = now_ns;
@@ -245,6 +288,7 @@ void op_dashboard_free(struct op_dashboard *dashboard)
     for (uint32_t i = 0; i < dashboard->count; i++) {
         free(dashboard->jobs[i].texts[0]);
         free(dashboard->jobs[i].texts[1]);
+        free(dashboard->jobs[i].sites);
     }
     free(dashboard);
 }

@@ -563,11 +563,7 @@ static void paint_sites(struct painter *p)
 
 static void paint_site_traffic(struct painter *p)
 {
-    const struct dl_sites *sites = &p->view->status.sites;
-    double bytes = 0;
-    for (uint32_t i = 0; i < sites->count; i++) {
-        bytes += sites->items[i].is_remote ? sites->items[i].bytes_per_hour : sites->items[i].billed_bytes_per_hour;
-    }
+    double bytes = dl_sites_billed(&p->view->status.sites, true);
     if (bytes > 0 && p->frame->line_count + 1 < p->options->height) {
         begin_line(p);
         put(p, "traffic between sites: %.*f GB an hour", bytes < 1e10 ? 3 : 0, bytes / 1e9);

@@ -60,3 +60,12 @@ bool dl_sites_combine(struct dl_sites *sites, const struct dl_sites *shard)
     }
     return true;
 }
+
+double dl_sites_billed(const struct dl_sites *sites, bool with_remote)
+{
+    double bytes = 0;
+    for (const struct dl_site *site = sites->items; site < sites->items + sites->count; site++) {
+        bytes += !site->is_remote ? site->billed_bytes_per_hour : with_remote ? site->bytes_per_hour : 0;
+    }
+    return bytes;
+}

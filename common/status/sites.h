@@ -29,6 +29,9 @@ struct dl_sites { /* Zeroed: empty. The owner frees `items`. */
 bool dl_sites_add(struct dl_sites *sites, const struct dl_site *part);       /* Adds a learner or an invitation. */
 bool dl_sites_combine(struct dl_sites *sites, const struct dl_sites *shard); /* Adds another shard's view. */
 
+/* The bytes an hour that cross zones or sites, with or without those of invited sites. */
+double dl_sites_billed(const struct dl_sites *sites, bool with_remote);
+
 extern const struct dl_record_field dl_site_record;
 
 #endif

@@ -146,6 +146,8 @@ struct dl_job_status {
     uint32_t learners_wanted, connected, evaluators;
     uint32_t remote; /* The connected learners that joined by invitation. `learners_wanted` excludes them. */
     struct dl_sites sites;
+    double billed_bytes_per_hour;        /* The sum over `sites`. */
+    uint32_t zones_digest;               /* The table of zones that a shard has (common/zones.h); 0: it takes none. */
     struct dl_warnings learner_warnings; /* Only shard 0 has them. */
     struct dl_validation validation_first, validation_last;
     struct dl_data_status data;

@@ -120,7 +120,7 @@ struct sy_core_config {
     const struct dl_spec *spec; /* Borrowed for the core's life. */
     uint32_t shard;             /* Holds the fragments p with p mod shards == shard. */
     uint64_t epoch;             /* Incarnation of this syncer process. */
-    const char *site;           /* The zone that it runs in; NULL or empty: unknown. */
+    const char *site;           /* The zone that it runs in. Empty: unknown. NULL: there are no zones. */
     bool was_rolled_back;       /* A rollback or a restore has discarded training that learners may still hold. */
     bool allows_different_data; /* False in jobs that began before 0.4.0, which check every learner's direction. */
     /* Chooses the elements that directions are sketched by, where none was restored: random, and told to nobody. */
@@ -332,6 +332,10 @@ void sy_core_set_vouched(struct sy_core *core, uint32_t learner, bool is_vouched
 /* Whether a member's pushes have lately kept disagreeing with the others', and what happens to such pushes. */
 enum sy_dissent { SY_DISSENT_NONE, SY_DISSENT_MERGED, SY_DISSENT_REFUSED };
 enum sy_dissent sy_core_dissent(const struct sy_core *core, uint32_t member);
+/* Where the job's shards and learners run from now on (billing.h). */
+struct dl_zones;
+void sy_core_on_zones(struct sy_core *core, int64_t now_ns, const struct dl_zones *zones);
+bool sy_core_is_job_billed(const struct sy_core *core); /* Some shard's traffic crosses zones or sites. */
 /* So many learners are wanted from now on (at most learners.max): a quorum in percent follows, as does goodput. */
 void sy_core_on_scale(struct sy_core *core, int64_t now_ns, uint32_t learners);
 /* Ask everyone to stop: SUCCEEDED and REQUESTED merge once more first (bounded by

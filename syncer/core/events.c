@@ -61,6 +61,20 @@ void sy_core_set_remote(struct sy_core *core, uint32_t learner, bool is_remote)
     sy_roster_set_remote(&core->roster, learner, is_remote);
 }
 
+void sy_core_on_zones(struct sy_core *core, int64_t now_ns, const struct dl_zones *zones)
+{
+    sy_event(core, now_ns);
+    sy_roster_set_zones(&core->roster, zones);
+    sy_links_find_billed(&core->links);
+    sy_links_invalidate(&core->links);
+    sy_settle(core);
+}
+
+bool sy_core_is_job_billed(const struct sy_core *core)
+{
+    return core->links.billing.is_any_billed;
+}
+
 void sy_core_on_scale(struct sy_core *core, int64_t now_ns, uint32_t learners)
 {
     sy_event(core, now_ns);

@@ -170,7 +170,7 @@ enum dl_rc sy_core_new(const struct sy_core_config *config, struct sy_core **out
     }
     connect_modules(core);
     configure(core, config);
-    core->links.site = config->site != NULL ? config->site : "";
+    core->links.billing.site = config->site;
     enum dl_rc rc = allocate(core, config->seed, err);
     if (rc != DL_OK) {
         sy_core_free(core);

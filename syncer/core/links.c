@@ -57,16 +57,11 @@ static void count_buffers(struct sy_links *links)
 void sy_links_set_layout(struct sy_links *links, const struct dl_layout *layout, uint64_t mirror_bytes_max)
 {
     const struct sy_shard *shard = links->shard;
-    uint64_t all_elements = 0;
-    for (uint32_t p = 0; p < layout->fragment_count; p++) {
-        all_elements += layout->fragments[p].padded_elements;
-    }
+    sy_billing_set_layout(&links->billing, layout, shard->spec->syncer.shards);
     links->work.elements = 0;
     for (uint32_t i = 0; i < shard->fragment_count; i++) {
         links->work.elements += shard->fragments[i].shape.padded_elements;
     }
-    links->work.budget_bytes_per_second =
-        shard->spec->sync.traffic_budget * 1e9 / 3600 * (double)links->work.elements / (double)all_elements;
     links->mirrors_fit = mirror_bytes_max / DL_MAX(links->work.elements * sizeof(float), UINT64_C(1));
     count_buffers(links);
 }
@@ -76,38 +71,18 @@ void sy_links_assign(struct sy_links *links, uint32_t m)
     links->members[m] = (struct sy_member_link){0};
 }
 
-/* A pool's `site` is any text that its owner likes, so it cannot be compared with the syncer's zone. */
-static bool is_pool_label(const struct dl_learners_spec *learners, const char *site)
-{
-    bool is_label = false;
-    for (uint32_t i = 0; i < learners->pool_count; i++) {
-        is_label |= strcmp(learners->pools[i].site, site) == 0;
-    }
-    return is_label;
-}
-
-/* Learners outside the syncer's zone are billed. Those that cannot be compared with it are if their sites differ. */
-static void find_billed(struct sy_links *links)
+void sy_links_find_billed(struct sy_links *links)
 {
     const struct sy_roster *roster = links->roster;
-    const char *first = NULL;
-    bool differ = false;
+    sy_billing_update(&links->billing, roster);
+    links->work.budget_bytes_per_second =
+        links->shard->spec->sync.traffic_budget * 1e9 / 3600 * links->billing.budget_share;
     links->is_billed = false;
-    for (uint32_t k = 0; k < 2 * roster->end; k++) { /* The second pass knows whether any differ. */
-        const struct sy_member *member = &roster->members[k % roster->end];
-        if (!sy_is_learner(member)) {
-            continue;
+    for (uint32_t m = 0; m < roster->end; m++) {
+        if (sy_is_learner(&roster->members[m])) {
+            links->members[m].measured.is_billed = sy_billing_covers(&links->billing, roster, m);
+            links->is_billed |= links->members[m].measured.is_billed;
         }
-        bool is_remote = roster->is_remote[member->learner];
-        bool is_billed = is_remote || (member->site[0] != 0 && strcmp(member->site, links->site) != 0);
-        if (!is_remote && member->site[0] != 0 &&
-            (links->site[0] == 0 || is_pool_label(&links->shard->spec->learners, member->site))) {
-            first = first != NULL ? first : member->site;
-            differ |= strcmp(first, member->site) != 0;
-            is_billed &= differ;
-        }
-        links->members[k % roster->end].measured.is_billed = is_billed;
-        links->is_billed |= is_billed;
     }
 }
 
@@ -122,7 +97,7 @@ void sy_links_connect(struct sy_links *links, uint32_t m, uint64_t relay)
     }
     links->members[m].measured.may_stream = (links->roster->members[m].features & DL_FEATURE_STREAM) != 0;
     plan->on_stream &= links->members[m].measured.may_stream;
-    find_billed(links);
+    sy_links_find_billed(links);
     sy_links_invalidate(links);
 }
 
@@ -526,7 +501,7 @@ void sy_links_tune(struct sy_links *links, uint32_t interval, double sync_second
     links->work.cpu_interval = links->load.cpu_interval;
     (void)follow(&links->work.shared_bytes_per_second, sy_load_shared_rate(&links->load, links->roster->connected));
     (void)follow(&links->work.disk_bytes_per_second, sy_load_disk_rate(&links->load));
-    find_billed(links);
+    sy_links_find_billed(links);
     links->work.stream_interval = 0;
     (void)plan_group(links, false);
     links->tuning = plan_group(links, true);

@@ -3,6 +3,7 @@
 #define DL_SYNCER_CORE_LINKS_H
 
 #include "common/wire/meter.h"
+#include "syncer/core/billing.h"
 #include "syncer/core/load.h"
 #include "syncer/core/reports.h"
 
@@ -30,8 +31,8 @@ struct sy_links {
     const struct sy_shard *shard;
     const struct sy_roster *roster;
     const struct sy_reports *reports;
-    const char *site; /* The syncer's own zone; empty: unknown. */
-    bool is_billed;   /* The traffic of some learner is. */
+    struct sy_billing billing;
+    bool is_billed; /* The traffic of some learner is. */
     struct sy_member_link *members;
     struct sy_tuning tuning;
     struct sy_workload work;
@@ -51,6 +52,7 @@ static inline uint32_t sy_steady_interval(const struct sy_links *links)
 
 void sy_links_set_layout(struct sy_links *links, const struct dl_layout *layout, uint64_t mirror_bytes_max);
 void sy_links_assign(struct sy_links *links, uint32_t m);
+void sy_links_find_billed(struct sy_links *links);
 void sy_links_connect(struct sy_links *links, uint32_t m, uint64_t relay); /* `relay` is that of HELLO. */
 void sy_links_heartbeat(struct sy_links *links, uint32_t m, const struct dl_wire_heartbeat *heartbeat);
 /* A push begins and ends to arrive. `sent_ns` is the learner's stamp on it, or 0. */

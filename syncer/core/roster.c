@@ -41,6 +41,22 @@ uint32_t sy_roster_restore(struct sy_roster *roster, const struct sy_core_incarn
     return roster->end++;
 }
 
+static void name_site(const struct sy_roster *roster, struct sy_member *member)
+{
+    uint8_t zone = sy_is_learner(member) ? roster->zones.learners[member->learner] : DL_ZONE_UNKNOWN;
+    if (member->lacks_site && zone != DL_ZONE_UNKNOWN) {
+        snprintf(member->site, sizeof member->site, "%s", dl_zones_name(&roster->zones, zone));
+    }
+}
+
+void sy_roster_set_zones(struct sy_roster *roster, const struct dl_zones *zones)
+{
+    roster->zones = *zones;
+    for (uint32_t m = 0; m < roster->end; m++) {
+        name_site(roster, &roster->members[m]);
+    }
+}
+
 void sy_roster_connect(struct sy_roster *roster, uint32_t m, const struct dl_wire_hello *hello)
 {
     struct sy_member *member = &roster->members[m];
@@ -60,6 +76,8 @@ void sy_roster_connect(struct sy_roster *roster, uint32_t m, const struct dl_wir
     member->heard_ns = roster->shard->now_ns;
     snprintf(member->pool, sizeof member->pool, "%s", hello->pool);
     snprintf(member->site, sizeof member->site, "%s", hello->site);
+    member->lacks_site = hello->site[0] == 0;
+    name_site(roster, member);
     roster->joins++;
     roster->was_joined = true;
     roster->had_evaluator |= !is_learner;

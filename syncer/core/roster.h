@@ -5,6 +5,7 @@
 #ifndef DL_SYNCER_CORE_ROSTER_H
 #define DL_SYNCER_CORE_ROSTER_H
 
+#include "common/zones.h"
 #include "syncer/core/shard.h"
 
 #define SY_CORE_EVALUATORS_MAX 16
@@ -26,6 +27,7 @@ struct sy_member {
     int64_t rival_ns;     /* and since when. */
     char uid[DL_WIRE_UID_MAX];
     char pool[DL_SPEC_NAME_MAX], site[DL_SPEC_NAME_MAX]; /* As it reports them. */
+    bool lacks_site;                                     /* It has reported none, so `site` is its zone. */
 };
 
 struct sy_roster {
@@ -41,6 +43,7 @@ struct sy_roster {
     bool had_remote, had_evaluator, was_joined; /* In the life of this process. */
     uint64_t final_main; /* The first admission of the main learner that was told of the end; 0: none yet. */
     uint64_t next_admission;
+    struct dl_zones zones;
     uint64_t joins, leaves[5], refusals;
 };
 
@@ -90,6 +93,7 @@ void sy_roster_heard(struct sy_roster *roster, uint32_t m);
 void sy_roster_set_trained(struct sy_roster *roster, uint32_t m, bool trained);
 void sy_roster_set_leaving(struct sy_roster *roster, uint32_t m); /* Ignored without the features for a flush. */
 void sy_roster_set_remote(struct sy_roster *roster, uint32_t learner, bool is_remote);
+void sy_roster_set_zones(struct sy_roster *roster, const struct dl_zones *zones);
 void sy_roster_want(struct sy_roster *roster, uint32_t learners);
 /* Remote learners that train count as wanted ones. Returns whether that has changed the quorum. */
 bool sy_roster_count_remote(struct sy_roster *roster);

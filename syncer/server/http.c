@@ -376,6 +376,19 @@ static struct reply scale(struct sy_server *server, const struct sy_http_session
     return accepted("scaled\n");
 }
 
+static struct reply zones(struct sy_server *server, const struct sy_http_session *session)
+{
+    struct dl_err err;
+    struct dl_zones table;
+    if (dl_zones_parse(session->zones, &table, &err) != DL_OK) {
+        return refused(err.rc, &err);
+    }
+    server->http->zones_digest = dl_zones_digest(session->zones);
+    sy_core_on_zones(server->core, server->now_ns, &table);
+    sy_server_actions(server);
+    return accepted("taken\n");
+}
+
 static struct reply checkpoint(struct sy_server *server, const struct sy_http_session *session)
 {
     struct dl_err err;
@@ -426,6 +439,7 @@ static const struct sy_http_command {
     {"/stop", stop},   {"/finish", finish},         {"/drain", drain},
     {"/scale", scale}, {"/checkpoint", checkpoint}, {"/unpin", unpin},
     {"/ban", ban},     {"/upload", upload},         {"/keep-state", keep_state},
+    {"/zones", zones},
 };
 
 static struct reply execute(struct sy_server *server, const struct sy_http_command *command,
@@ -489,7 +503,7 @@ static int on_post(struct sy_server *server, struct lws *wsi, struct sy_http_ses
     }
     if (session->command == NULL) {
         return answer_text(wsi, session, HTTP_STATUS_NOT_FOUND,
-                           "POST is for /stop /finish /drain /scale /checkpoint /unpin /ban /upload\n");
+                           "POST is for /stop /finish /drain /scale /checkpoint /unpin /ban /upload /zones\n");
     }
     const char *reason = NULL;
     unsigned status = deny_command(server, wsi, &err, &reason);
@@ -505,6 +519,7 @@ static int on_post(struct sy_server *server, struct lws *wsi, struct sy_http_ses
     sy_take_argument(wsi, "learner=", session->learner, sizeof session->learner);
     sy_take_argument(wsi, "evaluator=", session->evaluator, sizeof session->evaluator);
     sy_take_argument(wsi, "generation=", session->generation, sizeof session->generation);
+    sy_take_argument(wsi, "table=", session->zones, sizeof session->zones);
     session->tokens = sy_number_argument(wsi, "tokens=", UINT64_MAX);
     return sy_content_length(wsi) > 0 ? 0 : run_command(server, wsi, session); /* A body is read but not used. */
 }

@@ -12,6 +12,7 @@ struct sy_http {
     uint32_t answers_pending;                              /* Answers that are not sent yet, */
     size_t answer_bytes;                                   /* how long the longer ones are together, */
     TAILQ_HEAD(sy_http_sessions, sy_http_session) answers; /* and those, the oldest first. */
+    uint32_t zones_digest; /* The last table of zones that was taken; 0: there was none. */
     char page_policy[DL_PAGE_POLICY_MAX];
 };
 

@@ -404,7 +404,9 @@ struct dl_sites sy_sites_rows(const struct sy_server *server)
         part.copies = sy_core_sharing(server->core, part.name).copies;
         is_whole = !dl_grant_is_active(&grants->items[i], dl_credential_now()) || dl_sites_add(&sites, &part);
     }
-    if (!is_whole || (sites.count == 1 && !sites.items[0].is_remote && sites.items[0].billed_bytes_per_hour == 0)) {
+    /* The job's figures are sums over the shards, so all of them list a site that one of them is billed for. */
+    bool is_billed = sy_core_is_job_billed(server->core) || dl_sites_billed(&sites, true) > 0;
+    if (!is_whole || (sites.count == 1 && !sites.items[0].is_remote && !is_billed)) {
         sites.count = 0;
     }
     return sites;

@@ -14,6 +14,7 @@
 #include "common/os/file.h"
 #include "common/spec/table.h"
 #include "common/text/utf8.h"
+#include "common/zones.h"
 #include "syncer/server/access.h"
 #include "syncer/server/admission.h"
 #include "syncer/server/artifacts.h"
@@ -21,6 +22,7 @@
 #include "syncer/server/files.h"
 #include "syncer/server/final_upload.h"
 #include "syncer/server/fragments.h"
+#include "syncer/server/http_state.h"
 #include "syncer/server/incoming.h"
 #include "syncer/server/replicate.h"
 #include "syncer/server/sites.h"
@@ -192,6 +194,7 @@ static struct dl_job_status numbers_of(const struct sy_server *server, const str
         .parameters = DL_MAX(server->fragments->layout != NULL ? server->fragments->layout->elements : 0,
                              server->admission->parameters_waiting),
         .uptime_seconds = (double)(server->now_ns - server->started_ns) / 1e9,
+        .zones_digest = DL_MAX(server->http->zones_digest, (uint32_t)DL_ZONES_UNTOLD),
         .final_upload = sy_final_upload_state(server),
         .keeping = sy_artifacts_keeping(server),
         .result = view->phase == SY_ENDED ? (int)view->stop_result : DL_STATUS_RESULT_NONE,
@@ -311,6 +314,7 @@ bool sy_status_gather(const struct sy_server *server, struct dl_job_status *stat
     add_members(server, status);
     add_fragments(server, status);
     status->sites = sy_sites_rows(server);
+    status->billed_bytes_per_hour = dl_sites_billed(&status->sites, true);
     return true;
 }
 

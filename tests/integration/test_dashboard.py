@@ -136,5 +136,32 @@ def test_learners_are_shown_by_pool_and_site(build):
         check(len(known) > 3 and max(known) < 1.001, f"shares of an interval: {shares}")
 
 
+def test_the_bill_is_the_sum_over_the_shards(build):
+    pools = [{"name": "a", "replicas": 1, "site": "north"}, {"name": "b", "replicas": 1, "site": "south"}]
+    with Run(build, manifest(TEXT, **{**ENDLESS, "learners": {"pools": pools}, "syncer": {"shards": 2}}), PACED) as run:
+        run.training(2)
+        first = Page(run.text())
+        wait(lambda: len(first.history()["sites"]) == 2, 60, "both sites")
+        output = run.folder / "dashboard"
+        with open(output, "w") as out:
+            dashboard = subprocess.Popen([run.diloco, "dashboard", "run", "--no-open"], cwd=run.folder, stdout=out,
+                                         stderr=subprocess.STDOUT)
+        try:
+            wait(lambda: ADDRESS.search(output.read_text()), 30, "the dashboard's address")
+            page = Page(output.read_text())
+
+            def has_both_shards():
+                history = page.history()
+                own, whole = (sum(site["bytesOut"] for site in history.get(key, [])) for key in ("sites", "jobSites"))
+                return whole > 1.2 * own and all(site["billedBytesPerHour"] > 0 for site in history["jobSites"])
+
+            wait(has_both_shards, 60, "the sums")
+            check("jobSites" not in first.history(), "a shard claims to know the job's bill")
+        finally:
+            dashboard.terminate()
+            dashboard.wait()
+
+
 if __name__ == "__main__":
-    main([test_history_shows_the_lost_and_the_newcomer, test_learners_are_shown_by_pool_and_site])
+    main([test_history_shows_the_lost_and_the_newcomer, test_learners_are_shown_by_pool_and_site,
+          test_the_bill_is_the_sum_over_the_shards])

@@ -73,13 +73,13 @@ ORDER = {
         "plan_rollout", "plan_observe", "plan_shutdown", "plan_report", "plan_saved", "planner",
         "quantity", "admission", "agent", "poll", "labels", "claim", "outage", "replicas", "end_reasons", "pod",
         "pod_events", "pod_start", "storage_problem", "export", "syncer_set", "outcome", "conditions",
-        "problem", "record", "guest", "failover",
+        "problem", "crossing", "record", "guest", "failover",
     ],
     "operator/controller": [
         "options", "context", "job", "request", "life", "cache", "turn",
         "shape", "sizing", "proven", "token", "progress", "deletion", "resize", "owned", "setup", "expose", "admission",
         "workers", "agents", "spares", "start", "assign", "ends", "pods", "syncers", "export",
-        "saved", "status", "unchanged", "intake", "reconcile", "controller",
+        "saved", "status", "zones", "unchanged", "intake", "reconcile", "controller",
     ],
     "cli/supervisor": [
         "options", "context", "failures", "demand", "outcome", "endpoints", "listen", "relay", "ranks", "launch",
@@ -105,7 +105,7 @@ ORDER = {
     ],
     "syncer/core": [
         "gap", "tuner", "load", "guard", "divergence", "ledger", "seats", "revisions", "abandoned", "core",
-        "queue", "shard", "roster", "place", "reports", "typical", "links", "rounds",
+        "queue", "shard", "roster", "billing", "place", "reports", "typical", "links", "rounds",
         "cycle", "exchange", "updates", "stream", "peers", "holds",
         "claims", "stall", "work", "passes", "leases", "nans", "losses", "batches", "steps", "stage",
         "pace", "warmup", "grace", "cut", "ballot",
