@@ -41,18 +41,16 @@
 #define TLS_SECONDS_PER_BYTE 2e-9                  /* Measured on a 2 GHz Xeon. */
 #define THREADS_PARAMETERS_MIN (UINT64_C(1) << 22) /* A smaller model crosses one thread in 30 ms. */
 
+/* CPU seconds for one parameter in one round, on that processor: to merge, encode and commit it, and for each push. */
+#define ROUND_SECONDS 5.6e-9
+#define PUSH_SECONDS 0.75e-9
+#define CPU_HEADROOM 1.25 /* The warm-up takes that much more. */
+
 #define PARAMETERS_PER_STEP_SECOND 1e10
-#define SHARD_FRAGMENTS_MAX 6 /* Each fragment stalls every learner, which soon costs more than another shard. */
 
 uint32_t dl_sizing_pool_learners(const struct dl_spec *spec)
 {
-    uint32_t reach = 0;
-    for (uint32_t i = 0; i < spec->learners.pool_count; i++) {
-        const struct dl_pool_spec *pool = &spec->learners.pools[i];
-        reach += DL_MAX(pool->replicas, pool->scavenge.enabled ? pool->scavenge.max : 0u);
-        reach += pool->fallback.max > 0; /* A returning learner joins before its substitute leaves. */
-    }
-    return DL_MAX(DL_MIN(reach, spec->learners.max), 1u);
+    return DL_MAX(DL_MIN(dl_pools_reach(&spec->learners), spec->learners.max), 1u);
 }
 
 uint32_t dl_sizing_fleet(const struct dl_spec *spec)
@@ -219,6 +217,8 @@ struct dl_traffic dl_sizing_traffic(const struct dl_spec *spec, uint64_t paramet
             (double)(traffic.up + traffic.down) * TLS_SECONDS_PER_BYTE / (exchange.interval * step_seconds);
         traffic.learner_load = traffic.learner_cores * fmin(share * shards_of_thread, 1);
         traffic.shard_load = traffic.learner_cores * share * dl_sizing_fleet(spec);
+        double round = share * (double)parameters * (ROUND_SECONDS + PUSH_SECONDS * dl_sizing_fleet(spec));
+        traffic.shard_cores = CPU_HEADROOM * (traffic.shard_load + round / (exchange.interval * step_seconds));
     }
     return traffic;
 }
@@ -244,9 +244,7 @@ bool dl_sizing_fits(const struct dl_spec *spec, uint64_t parameters, const struc
 static bool find_shards(struct dl_spec *trial, uint32_t own, uint64_t parameters, const struct dl_shard_limits *limits)
 {
     for (trial->syncer.shards = 1; trial->syncer.shards <= DL_SPEC_SHARDS_MAX; trial->syncer.shards++) {
-        uint32_t most = trial->syncer.shards < DL_SPEC_SHARDS_MAX ? SHARD_FRAGMENTS_MAX * trial->syncer.shards
-                                                                  : DL_SPEC_FRAGMENTS_MAX;
-        most = limits->keeps_fragments ? own : DL_MAX(most, own);
+        uint32_t most = limits->keeps_fragments ? own : DL_MAX(dl_shards_fragments_max(trial->syncer.shards), own);
         for (trial->sync.fragments = own; trial->sync.fragments <= most; trial->sync.fragments += own) {
             if (dl_sizing_fits(trial, parameters, limits)) {
                 return true;

@@ -9,7 +9,7 @@
 #include "common/spec/spec.h"
 
 /* Raise this with any change of the results. It keeps an upgraded operator from restarting syncers for them. */
-#define DL_SIZING_VERSION 6
+#define DL_SIZING_VERSION 7
 
 struct dl_sizing {             /* All in bytes, and for the shard with the most fragments. */
     uint64_t memory_least;     /* The model's arrays, and one open round. */
@@ -39,6 +39,7 @@ uint64_t dl_sizing_reserve(const struct dl_spec *spec, uint64_t parameters, uint
 
 #define DL_SIZING_MEMORY_MAX "32Gi" /* The most that the operator gives a syncer by default. */
 #define DL_SIZING_VOLUME_MAX "500Gi"
+#define DL_SIZING_CORES_MAX 2
 /* A network thread needs slack, because pushes arrive unevenly. The tuner accepts the same load. */
 #define DL_SIZING_LOAD_MAX 0.7
 #define DL_SIZING_LEARNER_THREADS 8u
@@ -52,6 +53,7 @@ struct dl_traffic {
     uint32_t learner_threads;        /* If it has a core for each. */
     double learner_cores;            /* That TLS takes on all of them. */
     double learner_load, shard_load; /* The share of the time that the busiest network thread spends on TLS. */
+    double shard_cores;              /* What a shard should be given for TLS and merging, including headroom. */
 };
 
 /* For the largest fleet at sync.interval. A syncer takes a shorter interval only while it has room. */

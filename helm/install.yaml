@@ -175,16 +175,16 @@ spec:
             - rule: "self.learners.min <= (has(self.learners.replicas) ? self.learners.replicas : (has(self.learners.pools) && self.learners.pools.size() > 0 ? self.learners.pools.map(p, p.replicas).sum() : 1)) || (oldSelf.hasValue() && has(self.learners.replicas) && has(self.learners.pools) && has(oldSelf.value().learners.replicas) && self.learners.replicas == oldSelf.value().learners.replicas && (!has(oldSelf.value().learners.pools) || self.learners.pools != oldSelf.value().learners.pools) && self.learners.min <= (has(self.learners.pools) && self.learners.pools.size() > 0 ? self.learners.pools.map(p, p.replicas).sum() : 1))"
               message: "learners.min must not exceed learners.replicas"
               optionalOldSelf: true
-            - rule: "(has(self.learners.replicas) ? self.learners.replicas : (has(self.learners.pools) && self.learners.pools.size() > 0 ? self.learners.pools.map(p, p.replicas).sum() : 1)) <= (has(self.learners.max) ? self.learners.max : 16) || (oldSelf.hasValue() && has(self.learners.replicas) && has(self.learners.pools) && has(oldSelf.value().learners.replicas) && self.learners.replicas == oldSelf.value().learners.replicas && (!has(oldSelf.value().learners.pools) || self.learners.pools != oldSelf.value().learners.pools) && (has(self.learners.pools) && self.learners.pools.size() > 0 ? self.learners.pools.map(p, p.replicas).sum() : 1) <= (has(self.learners.max) ? self.learners.max : 16))"
+            - rule: "(has(self.learners.replicas) && (has(self.learners.max) ? self.learners.replicas <= self.learners.max : self.learners.replicas <= 16 || self.learners.replicas <= (has(self.learners.pools) ? self.learners.pools.map(p, (p.scavenge.max > p.replicas ? p.scavenge.max : p.replicas) + (p.fallback.max > 0 ? 1 : 0)).sum() : 0))) || ((!has(self.learners.replicas) || (oldSelf.hasValue() && has(self.learners.replicas) && has(self.learners.pools) && has(oldSelf.value().learners.replicas) && self.learners.replicas == oldSelf.value().learners.replicas && (!has(oldSelf.value().learners.pools) || self.learners.pools != oldSelf.value().learners.pools))) && (has(self.learners.pools) && self.learners.pools.size() > 0 ? self.learners.pools.map(p, p.replicas).sum() : 1) <= (has(self.learners.max) ? self.learners.max : 1024))"
               message: "learners.replicas must not exceed learners.max"
               optionalOldSelf: true
             - rule: "!has(self.learners.pools) || self.learners.pools.all(p, p.minPodsPerLearner == 0 || (p.minPodsPerLearner <= p.podsPerLearner && (p.podsPerLearner - p.minPodsPerLearner) % p.podsPerLearnerStep == 0))"
               message: "minPodsPerLearner must be podsPerLearner or below it by a multiple of podsPerLearnerStep"
             - rule: "!has(self.learners.pools) || self.learners.pools.all(p, p.fallback.max == 0 || (has(p.fallback.pool) && self.learners.pools.exists(q, q.name == p.fallback.pool && q.fallback.max == 0)))"
               message: "with fallback.max, fallback.pool must name another pool that has no fallback itself"
-            - rule: "type(self.sync.quorum) != int || self.sync.quorum <= (has(self.learners.max) ? self.learners.max : 16)"
+            - rule: "type(self.sync.quorum) != int || (has(self.learners.max) ? self.sync.quorum <= self.learners.max : self.sync.quorum <= 16 || self.sync.quorum <= (has(self.learners.pools) ? self.learners.pools.map(p, (p.scavenge.max > p.replicas ? p.scavenge.max : p.replicas) + (p.fallback.max > 0 ? 1 : 0)).sum() : 0))"
               message: "sync.quorum must not exceed learners.max"
-            - rule: "type(self.sync.warmup.quorum) != int || self.sync.warmup.quorum <= (has(self.learners.max) ? self.learners.max : 16)"
+            - rule: "type(self.sync.warmup.quorum) != int || (has(self.learners.max) ? self.sync.warmup.quorum <= self.learners.max : self.sync.warmup.quorum <= 16 || self.sync.warmup.quorum <= (has(self.learners.pools) ? self.learners.pools.map(p, (p.scavenge.max > p.replicas ? p.scavenge.max : p.replicas) + (p.fallback.max > 0 ? 1 : 0)).sum() : 0))"
               message: "sync.warmup.quorum must not exceed learners.max"
             - rule: "(has(self.sync.overlap) ? self.sync.overlap : 2) < (has(self.sync.interval) ? self.sync.interval : 24)"
               message: "sync.overlap must be below sync.interval"
@@ -1198,7 +1198,7 @@ spec:
                     maximum: 1024
                     default: 1
                   max:
-                    description: "Maximum number of learners. If it is set, a new job's syncers are sized for that many."
+                    description: "Maximum number of learners. Omitted: 16, or what the pools ask for if that is more. If it is set, a new job's syncers are sized for that many."
                     type: integer
                     format: int64
                     minimum: 1
@@ -1421,6 +1421,7 @@ spec:
                   audit: {type: string, description: What the run has trained on.}
                   auditWarnings: {type: array, items: {type: string}}
                   mergedShare: {type: string}
+                  billedBytesPerHour: {type: integer, format: int64, description: Traffic of all shards that crosses zones or sites.}
                   quorum: {type: string, description: Present/required.}
               outcome:
                 type: object

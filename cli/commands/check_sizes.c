@@ -1,11 +1,13 @@
-/* Prints the results of common/sizing.h for a job as it is written, and with enough shards (see check_sizes.h). */
+/* Prints the results of common/sizing.h for the syncers that a job will get (see check_sizes.h). */
 #include "cli/commands/check_sizes.h"
 
 #include <math.h>
 #include <stdio.h>
+#include <string.h>
 
 #include "common/sizing.h"
 #include "common/spec/rule.h"
+#include "common/text/json.h"
 #include "operator/reconcile/quantity.h"
 #include "operator/render/autosize.h"
 
@@ -47,35 +49,67 @@ static void print_shards(const struct dl_spec *spec, uint64_t parameters, const 
     }
 }
 
-void op_check_print_sizes(const struct dl_spec *spec, uint64_t parameters, double step_seconds, bool omits_shards)
+/* The operator does not know the step time, and assumes a short one. */
+static void print_fewer(const struct dl_spec *written, const struct dl_spec *chosen, uint64_t parameters,
+                        struct dl_shard_limits limits)
 {
-    const struct op_autosize_caps caps = {.memory_bytes = op_quantity(DL_SIZING_MEMORY_MAX),
-                                          .volume_bytes = op_quantity(DL_SIZING_VOLUME_MAX)};
-    double assumed = dl_sizing_step_seconds(parameters), step = step_seconds > 0 ? step_seconds : assumed;
-    uint32_t fleet = dl_sizing_fleet(spec), shortest = dl_sync_interval_for(&spec->sync, fleet);
+    struct dl_spec fewer = *written;
+    limits.keeps_fragments = !written->sync.tuned.fragments;
+    if (limits.step_seconds > dl_sizing_step_seconds(parameters) &&
+        dl_sizing_choose_shards(&fewer, parameters, &limits) && fewer.syncer.shards < chosen->syncer.shards) {
+        print_split("  for your steps", "", &fewer, written);
+        printf(" would do too\n");
+    }
+}
+
+static void print_syncers(const struct dl_spec *written, const struct dl_spec *spec, uint64_t parameters, double step,
+                          bool is_chosen)
+{
+    char totals[OP_TOTALS_TEXT_MAX];
+    const struct dl_shard_limits limits = {(uint64_t)op_quantity(DL_SIZING_MEMORY_MAX),
+                                           (uint64_t)op_quantity(DL_SIZING_VOLUME_MAX), .step_seconds = step};
+    print_split("on a cluster", is_chosen ? "the operator chooses " : "", spec, written);
+    if (is_chosen) {
+        printf(" by itself, for steps of %.3g s", dl_sizing_step_seconds(parameters));
+    }
+    printf("\n%-22s %s\n", "  all syncers", op_autosize_totals(spec, totals));
+    print_syncer("  each syncer needs", spec, parameters, step);
+    print_shards(spec, parameters, &limits);
+    if (is_chosen) {
+        print_fewer(written, spec, parameters, limits);
+    }
+}
+
+bool op_check_size(const struct dl_spec *written, const cJSON *job, uint64_t parameters, struct dl_spec *sized)
+{
+    struct op_autosize sizing;
+    const cJSON *syncer = dl_json_member(dl_json_member(job, "spec"), "syncer");
+    bool omits_shards = dl_json_member(syncer, "shards") == NULL;
+    *sized = *written;
+    sized->syncer.template_json = written->syncer.template_json != NULL ? strdup(written->syncer.template_json) : NULL;
+    op_autosize_predict(&sizing, omits_shards, dl_json_member(dl_json_member(syncer, "storage"), "size") == NULL,
+                        parameters, sized);
+    return omits_shards;
+}
+
+void op_check_print_sizes(const struct dl_spec *written, const struct dl_spec *sized, uint64_t parameters,
+                          double step_seconds, bool is_chosen)
+{
+    double step = step_seconds > 0 ? step_seconds : dl_sizing_step_seconds(parameters);
+    uint32_t fleet = dl_sizing_fleet(sized), shortest = dl_sync_interval_for(&sized->sync, fleet);
     printf("%-22s %u learner%s, and steps of %.3g s%s\n", "sized for", fleet, fleet == 1 ? "" : "s", step,
            step_seconds > 0 ? "" : " (assumed; give yours with --step)");
-    print_syncer("each syncer", spec, parameters, step);
-    print_shards(
-        spec, parameters,
-        &(struct dl_shard_limits){(uint64_t)caps.memory_bytes, (uint64_t)caps.volume_bytes, .step_seconds = step});
-    struct dl_spec chosen = *spec;
-    struct op_autosize sizing = {0};
-    op_autosize_on_spec(&sizing, spec, false);
-    if (omits_shards && op_autosize_choose(&sizing, &caps, parameters, true, &chosen, &(struct op_problem){0})) {
-        print_split("  on a cluster", "the operator chooses ", &chosen, spec);
-        printf(" by itself, for steps of %.3g s\n", assumed);
-    }
-    const struct dl_sizing needs = dl_sizing_of(spec, parameters, fleet);
-    const struct dl_traffic traffic = dl_sizing_traffic(&chosen, parameters, step);
+    print_syncers(written, sized, parameters, step, is_chosen);
+    const struct dl_sizing needs = dl_sizing_of(sized, parameters, fleet);
+    const struct dl_traffic traffic = dl_sizing_traffic(sized, parameters, step);
     printf("%-22s %.1f GiB, for weights of %.1f GiB\n", "output claim", (double)needs.output_request / GIB,
            (double)needs.weights / GIB);
     printf("%-22s %.1f GiB of memory for its full cache\n", "a site's relay", (double)traffic.relay_cache / GIB);
     printf("%-22s %.3g GB up and %.3g GB down every %u steps\n", "a learner's traffic", (double)traffic.up / 1e9,
-           (double)traffic.down / 1e9, spec->sync.interval);
-    double rate = (double)(traffic.up + traffic.down) / 1e9 / (spec->sync.interval * step);
+           (double)traffic.down / 1e9, sized->sync.interval);
+    double rate = (double)(traffic.up + traffic.down) / 1e9 / (sized->sync.interval * step);
     printf("%-22s %.3g Gbit/s in all, which takes %.1f cores for TLS\n", "", 8 * rate, traffic.learner_cores);
-    if (shortest < spec->sync.interval) {
+    if (shortest < sized->sync.interval) {
         printf("%-22s as often as every %u steps in one zone, while the syncers have room\n", "", shortest);
     }
     printf("%-22s %.1f GB an hour for each learner outside the syncers' zone; %.1f with the job spread over three\n",

@@ -369,16 +369,19 @@ static enum dl_rc check_for_cluster(const struct dl_spec *spec, const struct dl_
 
 static void print_job(const struct dl_spec *spec, const struct dl_buf *document, const struct arguments *arguments)
 {
+    DL_AUTO_JSON cJSON *job = cJSON_Parse(document->data);
+    uint64_t parameters = (uint64_t)arguments->parameters;
+    struct dl_spec sized;
+    bool is_chosen = op_check_size(spec, job, parameters, &sized);
     if (spec->training.data.paths.count > 0 && arguments->program == NULL) {
         print_summary(spec);
     } else {
-        print_foreign(spec, arguments->forecast[PARAMETERS]);
+        print_foreign(&sized, arguments->forecast[PARAMETERS]);
     }
-    if (arguments->parameters > 0) {
-        DL_AUTO_JSON cJSON *written = cJSON_Parse(document->data);
-        bool omits_shards = dl_json_member(dl_json_member(dl_json_member(written, "spec"), "syncer"), "shards") == NULL;
-        op_check_print_sizes(spec, (uint64_t)arguments->parameters, arguments->step_seconds, omits_shards);
+    if (parameters > 0) {
+        op_check_print_sizes(spec, &sized, parameters, arguments->step_seconds, is_chosen);
     }
+    free(sized.syncer.template_json);
 }
 
 int op_cmd_check(int argc, char **argv)

@@ -95,19 +95,12 @@ static struct group render_workers(const struct dl_spec *spec, enum op_kind kind
 static double size_for_model(struct dl_spec *spec, const struct op_readiness *wanted)
 {
     const cJSON *written = dl_json_member(dl_json_member(wanted->job, "spec"), "syncer");
-    const struct op_autosize_caps caps = {.memory_bytes = op_quantity(DL_SIZING_MEMORY_MAX),
-                                          .volume_bytes = op_quantity(DL_SIZING_VOLUME_MAX)};
     uint64_t parameters = wanted->parameters == 0 && op_spec_is_built_in(spec)
                               ? dl_model_parameters(&spec->training.model)
                               : wanted->parameters;
-    struct op_autosize sizing = {.is_enabled = true, .chooses_shards = dl_json_member(written, "shards") == NULL};
-    struct op_problem ignored;
-    op_autosize_on_spec(&sizing, spec, dl_json_member(dl_json_member(written, "storage"), "size") == NULL);
-    if (op_autosize_is_due(&sizing, parameters) &&
-        op_autosize_choose(&sizing, &caps, parameters, sizing.chooses_shards, spec, &ignored)) {
-        op_autosize_grow(&sizing, &caps, spec, parameters);
-        (void)!op_autosize_apply(&sizing, &caps, 0, spec);
-    }
+    struct op_autosize sizing;
+    op_autosize_predict(&sizing, dl_json_member(written, "shards") == NULL,
+                        dl_json_member(dl_json_member(written, "storage"), "size") == NULL, parameters, spec);
     char output[sizeof spec->syncer.storage_size];
     op_autosize_output(&sizing, spec, parameters, output);
     return op_quantity(output);

@@ -152,7 +152,8 @@ static void on_budget(const struct advice *a)
 static void on_fragments(const struct advice *a)
 {
     const struct dl_sync_spec *s = &a->spec->sync;
-    if (s->mode == DL_SYNC_DECOUPLED && s->interval < s->fragments) {
+    if (s->mode == DL_SYNC_DECOUPLED && s->interval < s->fragments &&
+        s->fragments > dl_shards_fragments_max(a->spec->syncer.shards)) {
         advise(a, "spec.sync.interval",
                " %u is below fragments %u: several fragments share an inner step; use at most %u fragments, unless the "
                "syncers lack memory",

@@ -10,6 +10,8 @@
 #include "common/mem.h"
 #include "common/spec/internal.h"
 
+#define SHARD_FRAGMENTS_MAX 6 /* Each fragment stalls every learner, which soon costs more than another shard. */
+
 #define POOL_SUM                                                                                                       \
     "(has(self.learners.pools) && self.learners.pools.size() > 0 ? self.learners.pools.map(p, p.replicas).sum() : 1)"
 #define REPLICAS "(has(self.learners.replicas) ? self.learners.replicas : " POOL_SUM ")"
@@ -28,7 +30,12 @@
 /* A field that decides the merge rule cannot be added or changed. It may be removed: the syncers have recorded it. */
 #define KEPT(name)                                                                                                     \
     "!has(self.sync." name ") || (has(oldSelf.sync." name ") && self.sync." name " == oldSelf.sync." name ")"
-#define MOST "(has(self.learners.max) ? self.learners.max : 16)"
+/* Whether `count` is within learners.max. Sums over the pools are costly, so each rule has as few as it can. */
+#define WITHIN_MAX(count)                                                                                              \
+    "(has(self.learners.max) ? " count " <= self.learners.max : " count " <= 16 || " count " <= " REACH ")"
+#define REACH                                                                                                          \
+    "(has(self.learners.pools) ? self.learners.pools.map(p, (p.scavenge.max > p.replicas ? p.scavenge.max : "          \
+    "p.replicas) + (p.fallback.max > 0 ? 1 : 0)).sum() : 0)"
 #define SHARDS "(has(self.syncer.shards) ? self.syncer.shards : 1)"
 /* The operator names what it has chosen in the status, and then adds that to the spec. `kubectl replace` removes it. */
 #define CHOSEN(name, otherwise)                                                                                        \
@@ -71,7 +78,10 @@ const struct dl_rule dl_spec_rules[] = {
     {"spec.training", "self.unit == 'tokens' || !has(self.data.paths) || self.data.paths.size() == 0", TOKENS_ONLY},
     {"spec", "self.learners.min <= " REPLICAS " || (" FOLLOWS_POOLS " && self.learners.min <= " POOL_SUM ")",
      "learners.min must not exceed learners.replicas"},
-    {"spec", REPLICAS " <= " MOST " || (" FOLLOWS_POOLS " && " POOL_SUM " <= " MOST ")",
+    {"spec",
+     "(has(self.learners.replicas) && " WITHIN_MAX(
+         "self.learners.replicas") ") || ((!has(self.learners.replicas) || (" FOLLOWS_POOLS ")) && " POOL_SUM
+                                   " <= (has(self.learners.max) ? self.learners.max : 1024))",
      "learners.replicas must not exceed learners.max"},
     {"spec",
      "!has(self.learners.pools) || self.learners.pools.all(p, p.minPodsPerLearner == 0 || "
@@ -82,8 +92,9 @@ const struct dl_rule dl_spec_rules[] = {
      "!has(self.learners.pools) || self.learners.pools.all(p, p.fallback.max == 0 || (has(p.fallback.pool) && "
      "self.learners.pools.exists(q, q.name == p.fallback.pool && q.fallback.max == 0)))",
      POOL_FALLBACK},
-    {"spec", "type(self.sync.quorum) != int || self.sync.quorum <= " MOST, "sync.quorum must not exceed learners.max"},
-    {"spec", "type(self.sync.warmup.quorum) != int || self.sync.warmup.quorum <= " MOST,
+    {"spec", "type(self.sync.quorum) != int || " WITHIN_MAX("self.sync.quorum"),
+     "sync.quorum must not exceed learners.max"},
+    {"spec", "type(self.sync.warmup.quorum) != int || " WITHIN_MAX("self.sync.warmup.quorum"),
      "sync.warmup.quorum must not exceed learners.max"},
     {"spec", SYNC("overlap", "2") " < " SYNC("interval", "24"), "sync.overlap must be below sync.interval"},
     {"spec",
@@ -196,9 +207,27 @@ static bool can_take_fallback(const struct dl_learners_spec *l, const char *name
     return false;
 }
 
+uint32_t dl_pools_reach(const struct dl_learners_spec *learners)
+{
+    uint32_t reach = 0;
+    for (const struct dl_pool_spec *pool = learners->pools; pool < learners->pools + learners->pool_count; pool++) {
+        reach += DL_MAX(pool->replicas, pool->scavenge.enabled ? pool->scavenge.max : 0u);
+        reach += pool->fallback.max > 0; /* A returning learner joins before its substitute leaves. */
+    }
+    return reach;
+}
+
+uint32_t dl_shards_fragments_max(uint32_t shards)
+{
+    return shards < DL_SPEC_SHARDS_MAX ? SHARD_FRAGMENTS_MAX * shards : DL_SPEC_FRAGMENTS_MAX;
+}
+
 static enum dl_rc check_learners(struct dl_spec *spec, bool has_replicas, struct dl_err *err)
 {
     struct dl_learners_spec *l = &spec->learners;
+    if (!l->has_max) { /* It does not follow learners.replicas, because a change restarts the syncers. */
+        l->max = DL_MIN(DL_MAX(dl_pools_reach(l), DL_LEARNERS_MAX_PRESET), (uint32_t)DL_SPEC_LEARNERS_MAX);
+    }
     enum dl_rc rc = share_out_replicas(l, has_replicas, err);
     if (rc != DL_OK) {
         return rc;

@@ -482,6 +482,8 @@ static const char status_after_phase[] =
     "                  audit: {type: string, description: What the run has trained on.}\n"
     "                  auditWarnings: {type: array, items: {type: string}}\n"
     "                  mergedShare: {type: string}\n"
+    "                  billedBytesPerHour: {type: integer, format: int64, description: Traffic of all shards that "
+    "crosses zones or sites.}\n"
     "                  quorum: {type: string, description: Present/required.}\n";
 
 static const char status_outcome[] =

@@ -244,6 +244,15 @@ struct dl_evaluator_spec {       /* A user's evaluator on a cluster. Both member
     char *resources_json;        /* May be NULL. */
 };
 
+/* The most learners that the pools would run at once, with scavenging and fallbacks. */
+uint32_t dl_pools_reach(const struct dl_learners_spec *learners);
+#define DL_LEARNERS_MAX_PRESET 16u /* The least that an omitted learners.max means. */
+struct dl_spec;
+/* Sets an omitted learners.max as in a job that was created when it did not cover the pools. */
+void dl_spec_keep_former_max(struct dl_spec *spec);
+/* The most fragments that sizing gives so many shards. */
+uint32_t dl_shards_fragments_max(uint32_t shards);
+
 struct dl_zone { /* Where a job's pods prefer to run. No field of the manifest: the operator sets it. */
     bool is_preferred;
     char name[DL_SPEC_NAME_MAX]; /* Empty: wherever its other pods are. */
@@ -279,6 +288,7 @@ struct dl_spec {
     struct dl_learners_spec learners;
     struct dl_evaluator_spec evaluator;
     struct dl_zone zone;
+    bool avoids_spot; /* Set by the operator too: only a template that selects spot nodes lets syncers onto them. */
 };
 
 /* Something valid that will probably disappoint; `text` says what, why, and which number would do. */

@@ -317,7 +317,8 @@ const struct dl_field dl_spec_fields[] = {
     U32("learners.min", learners.min, "1", 0, DL_SPEC_LEARNERS_MAX, 0,
         "The job is reported as degraded when fewer learners are connected."),
     U32("learners.max", learners.max, "16", 1, DL_SPEC_LEARNERS_MAX, 0,
-        "Maximum number of learners. If it is set, a new job's syncers are sized for that many."),
+        "Maximum number of learners. Omitted: 16, or what the pools ask for if that is more. If it is set, a new job's "
+        "syncers are sized for that many."),
     U32("learners.replicas", learners.replicas, "1", 0, DL_SPEC_LEARNERS_MAX, 0,
         "Desired number of learners. Omitted: the sum over the pools, or 1."),
     ENUM("learners.updateStrategy", learners.update_strategy, updates, "Auto", DL_FIELD_ADDED,

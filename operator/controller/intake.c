@@ -28,6 +28,7 @@
 #include "operator/controller/token.h"
 #include "operator/controller/unchanged.h"
 #include "operator/controller/workers.h"
+#include "operator/controller/zones.h"
 #include "operator/kube/slice.h"
 #include "operator/render/node_match.h"
 
@@ -50,6 +51,7 @@ struct whole_job { /* One allocation holds a job and the state of its modules. *
     struct op_job_export export;
     struct op_job_status status;
     struct op_job_unchanged unchanged;
+    struct op_job_zones zones;
 };
 
 static void job_free(struct op_job *job)
@@ -137,8 +139,11 @@ static void take_spec(const struct op_controller *c, struct op_job *job, const s
         job->pool_digests[i] = op_pool_digest(&render, i);
         job->revisions[i] = op_pod_revision(spec, OP_LEARNER, i);
         job->wanted.pools[i].displaces = op_pools_displaced_by(spec, i, low_priority != NULL && low_priority[0] != 0);
+        job->wanted.pools[i].is_tied_to_zone =
+            job->sizing->autosize.zone.is_preferred && op_pool_is_tied_to_zone(&spec->learners.pools[i]);
         job->gangs[i].scheduler = spec->learners.pools[i].gang.scheduler;
     }
+    op_zones_on_spec(job, spec);
     op_proven_on_spec(c, job, spec);
     op_job_record_on_edit(&job->record, job->wanted.edit, job->progress->has_trained);
     if (c->options.limits.expect_ns != 0) {
@@ -151,6 +156,9 @@ static void take_spec(const struct op_controller *c, struct op_job *job, const s
     memcpy(job->expose_host, spec->syncer.expose.host, sizeof job->expose_host);
     job->replicas = spec->learners.replicas;
     job->learners_min = spec->learners.min;
+    if (!spec->learners.has_max && spec->learners.max > DL_LEARNERS_MAX_PRESET) {
+        job->record.job.learners_max = spec->learners.max;
+    }
     job->budget = (struct op_budget){.tokens = spec->training.token_budget, .rounds = spec->training.round_budget};
     job->has_bucket = spec->bucket.url[0] != 0 && spec->invitation[0] == 0;
     job->ttl_seconds = spec->ttl_seconds_after_finished;
@@ -236,7 +244,8 @@ static struct op_job *job_new(struct op_controller *c, const struct op_object *o
                            .syncers = &whole->syncers,
                            .export = &whole->export,
                            .status = &whole->status,
-                           .unchanged = &whole->unchanged};
+                           .unchanged = &whole->unchanged,
+                           .zones = &whole->zones};
     snprintf(job->key, sizeof job->key, "%s", key);
     snprintf(job->namespace, sizeof job->namespace, "%s", object->namespace);
     snprintf(job->name, sizeof job->name, "%s", object->name);

@@ -23,7 +23,7 @@
 #define ORDER_NS (2 * OP_SECOND)
 #define ORDER_TIMEOUT_MS 3000L
 #define FIRST_POLLS 2 /* So many may fail before a stop goes ahead without word of the optimizer state. */
-#define URL_MAX 160
+#define URL_MAX 160   /* Without the table of zones. */
 
 /* --- asking --- */
 
@@ -145,6 +145,7 @@ static void take_shard(struct op_controller *c, struct op_job *job, uint32_t sha
     /* An older syncer uploads nothing at a stop. */
     bool is_older = job->has_bucket && view->final_upload == DL_FINAL_UPLOAD_NONE;
     own->upload = is_older ? DL_FINAL_UPLOAD_FAILED : job->has_bucket ? view->final_upload : DL_FINAL_UPLOAD_NONE;
+    own->zones_digest = view->zones_digest;
     own->is_finishing = view->phase >= DL_STATUS_FINISHING;
     if (shard == 0) {
         if (view->keeping.phase == DL_KEEPING_FAILED && job->progress->keeping.phase != DL_KEEPING_FAILED) {
@@ -391,7 +392,7 @@ struct op_order {
     LIST_ENTRY(op_order) all;
     struct op_controller *controller;
     struct op_transfer transfer;
-    char url[URL_MAX];
+    char url[URL_MAX]; /* For the log. */
 };
 
 static void order_free(struct op_order *order)
@@ -416,16 +417,19 @@ static void order_done(void *context, CURLcode code, int64_t now_ns)
     order_free(order);
 }
 
-static void send_order(struct op_controller *c, const struct op_pod *pod, const char *name, const char *token)
+static void send_order(struct op_controller *c, const struct op_pod *pod, const char *name, const char *argument,
+                       const char *token)
 {
+    char url[URL_MAX + DL_ZONES_TEXT_MAX];
     struct dl_err err = {.text = "no memory"};
     struct op_order *order = calloc(1, sizeof *order);
     if (order == NULL) {
         return;
     }
     write_url("https", pod, OP_SYNCER_PORT, name, order->url);
+    snprintf(url, sizeof url, "%s%s", order->url, argument);
     CURL *easy = dl_curl_new(
-        &(struct dl_curl_options){.url = order->url, .token = token, .timeout_ms = ORDER_TIMEOUT_MS, .is_post = true});
+        &(struct dl_curl_options){.url = url, .token = token, .timeout_ms = ORDER_TIMEOUT_MS, .is_post = true});
     order->controller = c;
     order->transfer = (struct op_transfer){.easy = easy, .done = order_done, .context = order};
     LIST_INSERT_HEAD(&c->orders, order, all);
@@ -447,7 +451,24 @@ void op_progress_order(struct op_controller *c, struct op_job *job, const char *
     job->progress->order_due_ns = now_ns + ORDER_NS;
     for (uint32_t i = 0; i < bucket->count; i++) {
         if (is_reachable(bucket->pods[i], job)) {
-            send_order(c, &bucket->pods[i]->pod, name, token);
+            send_order(c, &bucket->pods[i]->pod, name, "", token);
+        }
+    }
+}
+
+void op_progress_tell_zones(const struct turn *t, const struct dl_zones *zones)
+{
+    struct op_job *job = t->job;
+    char table[DL_ZONES_TEXT_MAX], token[DL_SECRET_BYTES_MAX];
+    const struct dl_credential own = {.holder = DL_HOLDER_ADMIN};
+    dl_zones_write(zones, table);
+    uint32_t digest = dl_zones_digest(table);
+    for (uint32_t i = 0; zones->count > 0 && i < t->bucket->count; i++) {
+        const struct op_held_pod *held = t->bucket->pods[i];
+        uint32_t *known = is_reachable(held, job) ? &job->progress->shards[held->pod.id].zones_digest : NULL;
+        if (known != NULL && *known != 0 && *known != digest && op_token_credential(t->c, job->uid, &own, token)) {
+            *known = 0; /* Until the next poll. */
+            send_order(t->c, &held->pod, "zones?table=", table, token);
         }
     }
 }

@@ -31,6 +31,7 @@
 #include "operator/controller/turn.h"
 #include "operator/controller/unchanged.h"
 #include "operator/controller/workers.h"
+#include "operator/controller/zones.h"
 
 #define SYNCERS_FIRST_NS                                                                                               \
     (2 * OP_SECOND) /* Learners' pods wait this long at most for the StatefulSet to create the syncers'. */
@@ -288,6 +289,7 @@ static void turn_of_job(struct turn *t)
     op_agents_keep(t);
     op_spares_keep(t);
     op_proven_follow(t);
+    op_zones_follow(t);
     op_status_say(t);
     op_status_tell_advice(t);
     if (t->plan.next_ns != INT64_MAX) {

@@ -52,10 +52,12 @@ void op_saved_load(const struct op_controller *c, struct op_job *job, const cJSO
     dl_record_parse(&op_job_record_proven_table, proven, &job->record);
     lasting->shards = DL_MIN(lasting->shards, (uint32_t)DL_SPEC_SHARDS_MAX);
     lasting->fragments = DL_MIN(lasting->fragments, (uint32_t)DL_SPEC_FRAGMENTS_MAX);
+    lasting->learners_max = DL_MIN(lasting->learners_max, (uint32_t)DL_SPEC_LEARNERS_MAX);
     if (!job->life->has_phase) {
         lasting->fails_over_by_default = lasting->rolls_by_default = true;
         lasting->chooses_shards = c->options.render.caps.memory_bytes > 0;
         lasting->setup.stage = OP_SETUP_OPEN;
+        lasting->learners_max = DL_LEARNERS_MAX_PRESET;
     }
     op_proven_init(job, proven);
     op_sizing_restore(c, job, saved);

@@ -115,9 +115,11 @@ void op_sizing_grow(struct turn *t, uint64_t parameters)
         return;
     }
     op_autosize_grow(&job->sizing->autosize, &t->c->options.render.caps, written, parameters);
+    char totals[OP_TOTALS_TEXT_MAX];
+    (void)!op_autosize_apply(&job->sizing->autosize, &t->c->options.render.caps, 0, written);
     op_job_event(t->c, job, false, "SyncersSized", "Reconcile",
-                 "sizing the syncers for %" PRIu64 " parameters in %u shard%s", parameters, written->syncer.shards,
-                 written->syncer.shards == 1 ? "" : "s");
+                 "sizing the syncers for %" PRIu64 " parameters in %u shard%s: %s in all", parameters,
+                 written->syncer.shards, written->syncer.shards == 1 ? "" : "s", op_autosize_totals(written, totals));
     job->record.job.parameters = DL_MAX(job->record.job.parameters, parameters);
     job->record.job.syncer_violations = 0; /* They were about the previous requests. */
     dl_spec_free(written);
@@ -147,6 +149,25 @@ bool op_sizing_update(struct turn *t, uint64_t reported)
         op_autosize_problem(&job->sizing->autosize, caps, t->spec, parameters, &job->sizing->problem);
     }
     return grows;
+}
+
+void op_sizing_explain_wait(struct turn *t)
+{
+    uint32_t waiting = 0;
+    const char *refusal = NULL;
+    for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
+        const struct op_held_pod *held = t->bucket->pods[i];
+        if (held->pod.kind == OP_SYNCER && held->pod.is_unschedulable && !held->pod.is_far_from_volume &&
+            t->wall_ns >= op_pod_events_node_due_ns(&held->events) &&
+            strstr(held->pod.message, "Insufficient ") != NULL) {
+            waiting++;
+            refusal = held->pod.message;
+        }
+    }
+    if (waiting > 0 && strcmp(t->problem.reason, "Unschedulable") == 0 && t->job->guest == NULL &&
+        t->job->sizing->autosize.parameters != 0 && op_sizing_parse(t)) {
+        op_autosize_no_room(t->spec, waiting, refusal, &t->problem);
+    }
 }
 
 void op_sizing_on_spec(struct op_job *job, const struct dl_spec *spec, uint64_t template_digest, bool omits_volume)
@@ -180,6 +201,12 @@ void op_sizing_save(const struct op_job *job, struct dl_json_out *out)
     if (autosize->zone.is_preferred) {
         dl_json_put_text(out, "zone", autosize->zone.name);
     }
+    if (autosize->has_modelled_cpu) {
+        dl_json_put_bool(out, "modelledCpu", true);
+    }
+    if (autosize->avoids_spot) {
+        dl_json_put_bool(out, "avoidsSpot", true);
+    }
     dl_json_put_u64(out, "volumeGi", autosize->volume_gib);
     dl_json_put_u64(out, "outputGi", autosize->output_gib);
     if (job->guest != NULL) {
@@ -198,6 +225,8 @@ void op_sizing_restore(const struct op_controller *c, struct op_job *job, const 
     autosize->learners = dl_json_u32(saved, "sizedLearners", 0);
     autosize->zone.is_preferred = !job->life->has_phase || dl_json_member(saved, "zone") != NULL;
     snprintf(autosize->zone.name, sizeof autosize->zone.name, "%s", dl_json_text(saved, "zone", ""));
+    autosize->has_modelled_cpu = dl_json_bool(saved, "modelledCpu", false);
+    autosize->avoids_spot = dl_json_bool(saved, "avoidsSpot", !job->life->has_phase);
     autosize->relay_pods = DL_MIN(dl_json_u32(saved, "relayPods", !job->life->has_phase), (uint32_t)DL_SPEC_SHARDS_MAX);
     autosize->memory_mib = dl_json_u64(saved, "memoryMi", 0);
     autosize->volume_gib = dl_json_u64(saved, "volumeGi", 0);

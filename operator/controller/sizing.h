@@ -27,6 +27,8 @@ void op_sizing_grow(struct turn *t, uint64_t parameters);
 /* Grows the syncers if the model needs it, and reports if they are still too small. `reported` is the
  * model's size as the syncers gave it, or 0. Returns whether they have grown. */
 bool op_sizing_update(struct turn *t, uint64_t reported);
+/* Adds a remedy to the turn's problem, if that is that sized syncers find no node. */
+void op_sizing_explain_wait(struct turn *t);
 /* Call before the spec's template digest is taken over. */
 void op_sizing_on_spec(struct op_job *job, const struct dl_spec *spec, uint64_t template_digest, bool omits_volume);
 /* As op_request_learn_violations, for a syncer's pod or an export pod. */

@@ -192,6 +192,7 @@ bool op_start_pod(struct turn *t, const struct op_change *change, const struct o
         render.kept_node = render.options->platform != OP_PLATFORM_AUTOPILOT ? op_spares_kept_node(t, pod) : NULL;
         render.first_kept = first_kept;
         render.needs_new_node = change->needs_new_node;
+        render.leaves_zone = change->leaves_zone;
         if (pod->rank == 0) {
             tell_avoided(t, &render);
         }

@@ -127,6 +127,7 @@ static void find_problem(struct turn *t)
                               (t->plan.pools[pool].scavenged > 0 || t->plan.pools[pool].is_covered),
                           t->wall_ns, &t->problem);
     }
+    op_sizing_explain_wait(t);
     /* Running learners ride out a short silence, but a site without any is told at once why none starts. */
     bool is_idle_site = job->guest != NULL && t->plan.running == 0 &&
                         (t->plan.phase == OP_JOB_PENDING || t->plan.phase == OP_JOB_RUNNING);
@@ -381,6 +382,7 @@ void op_status_say(struct turn *t)
         .plan = &t->plan,
         .view = op_progress_is_heard(t) ? &job->progress->view : NULL,
         .problem = &t->problem,
+        .crossing = &t->crossing,
         .lacks_weights = t->lacks_weights,
         .lost_seconds = job->record.job.outage.lost_seconds,
         .lost_tokens = job->record.job.outage.lost_tokens,

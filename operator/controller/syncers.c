@@ -320,6 +320,23 @@ void op_syncers_fail_over(struct turn *t)
     }
 }
 
+/* A rolling update would wait for ever for a syncer that needs the room of the outdated ones. */
+static bool must_make_room(const struct turn *t, const struct op_pod *pod)
+{
+    const struct op_observed_set *set = t->job->set.observed;
+    if (t->job->progress->has_trained || !set->is_rolling || !set->is_observed || pod->is_leaving ||
+        pod->template_digest == set->revision) {
+        return false;
+    }
+    for (uint32_t i = 0; i < t->bucket->count; i++) {
+        const struct op_pod *other = &t->bucket->pods[i]->pod;
+        if (other->kind == OP_SYNCER && other->is_unschedulable && other->template_digest == set->revision) {
+            return true;
+        }
+    }
+    return false;
+}
+
 /* A StatefulSet leaves such a pod with the strategy OnDelete, and while a rolling update waits for another shard. */
 static void replace_if_outdated(struct turn *t, struct op_held_pod *held)
 {
@@ -328,7 +345,7 @@ static void replace_if_outdated(struct turn *t, struct op_held_pod *held)
     struct op_term at = op_failover_term(t->job->failover_core, held->pod.id);
     bool is_on_its_claim = held->pod.claim == at.claim && held->pod.term == at.term;
     if (held->pod.kind != OP_SYNCER || set == NULL || !is_on_its_claim ||
-        !op_pod_is_outdated(&held->pod, set->revision)) {
+        !(op_pod_is_outdated(&held->pod, set->revision) || must_make_room(t, &held->pod))) {
         return;
     }
     int64_t left_ns = held->pod.created_ns + OUTDATED_NS - t->wall_ns;

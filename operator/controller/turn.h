@@ -18,6 +18,7 @@ struct turn {
     struct op_plan plan;
     struct dl_spec *spec; /* Parsed only when something has to be rendered; NULL until then. */
     struct op_problem problem;
+    struct op_problem crossing; /* Most traffic crosses zones. */
     enum op_risk risk;
     enum op_availability availability;
     bool lacks_weights;         /* A syncer is loading them, or waiting for them. */

@@ -267,6 +267,9 @@ static struct verdict of_degraded(const struct op_facts *facts, enum op_job_phas
                        "training continues without a validation loss: %s",
                        facts->evaluator_failure != NULL ? facts->evaluator_failure : "the evaluator was given up");
     }
+    if (facts->crossing != NULL && facts->crossing->reason[0] != 0) {
+        return verdict(OP_TRUE, facts->crossing->reason, "%s", facts->crossing->message);
+    }
     return verdict(OP_FALSE, "AsWanted", "%u/%u learners connected", plan->connected, plan->desired);
 }
 
@@ -508,6 +511,7 @@ static void put_syncer(const struct op_facts *facts, struct dl_json_out *out)
         put_number_text(out, "goodput", view->goodput, 3);
         snprintf(quorum, sizeof quorum, "%u/%u", view->quorum_have, view->quorum_need);
         dl_json_put_text(out, "quorum", quorum);
+        dl_json_put_u64(out, "billedBytesPerHour", (uint64_t)fmin(dl_sites_billed(&view->sites, true), 0x1p62));
         put_audit(&view->audit, out);
     }
     /* Without its syncer nothing is merged, so the last share would mislead. */

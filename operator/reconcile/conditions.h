@@ -72,10 +72,11 @@ struct op_facts {
     const char *job, *namespace; /* Without a namespace it is a local run. */
     const struct op_wanted *wanted;
     const struct op_plan *plan;
-    const struct dl_job_status *view; /* What the syncers say; NULL: they were not heard. */
-    const struct op_problem *problem; /* NULL or empty: none. */
-    const char *saved_state;          /* For status.controllerState; NULL keeps it. */
-    const char *url;                  /* Where invited learners connect; NULL: nowhere. */
+    const struct dl_job_status *view;  /* What the syncers say; NULL: they were not heard. */
+    const struct op_problem *problem;  /* NULL or empty: none. */
+    const struct op_problem *crossing; /* Likewise. It costs money, but does not hinder training (crossing.h). */
+    const char *saved_state;           /* For status.controllerState; NULL keeps it. */
+    const char *url;                   /* Where invited learners connect; NULL: nowhere. */
     bool has_started_syncers;
     bool is_sizing;                           /* The syncers may still be replaced. */
     uint32_t chosen_shards, chosen_fragments; /* By the operator; 0: none. */

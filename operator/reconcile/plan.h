@@ -184,9 +184,10 @@ struct op_wanted_pool {
     uint32_t fallback_pool, fallback_max; /* Where substitutes for its replicas run, and how many at most; 0: none. */
     int64_t gang_pending_ns; /* Bound of the time for which a learner holds room for only some of its pods. */
     struct op_sizes sizes;
-    bool is_queued;      /* Kueue admits each incarnation anew, at one size. */
-    bool is_all_or_none; /* A gang scheduler places its pods. */
-    uint32_t displaces;  /* A bit for each pool whose scavenged learners, or evaluator, are withdrawn for this one. */
+    bool is_queued;       /* Kueue admits each incarnation anew, at one size. */
+    bool is_all_or_none;  /* A gang scheduler places its pods. */
+    bool is_tied_to_zone; /* A learner's first pod prefers the job's zone, and the others have to follow it. */
+    uint32_t displaces;   /* A bit for each pool whose scavenged learners, or evaluator, are withdrawn for this one. */
     /* The caller remembers each pool's proven template. With neither of these two, it knows none. */
     bool is_proven;    /* That is the current template. */
     bool has_proven;   /* That is an earlier template. */
@@ -330,6 +331,7 @@ struct op_change {
     enum op_reason reason;
     bool avoids_nodes;   /* With OP_START: exclude op_planner_avoided_nodes. */
     bool needs_new_node; /* With `avoids_nodes`: no other node has room, and the autoscaler accepts no node names. */
+    bool leaves_zone;    /* With OP_START of a learner that is tied to a zone: it prefers none. */
     bool uses_proven;    /* With OP_START of a learner: from its pool's proven template. */
     uint32_t size;       /* With OP_START of a learner: its pods, or its ranks on one machine. */
 };

@@ -34,6 +34,7 @@ bool op_planner_add(struct op_planner *planner, enum op_change_type type, const 
         .reason = reason,
         .avoids_nodes = type == OP_START && slot->kind == OP_LEARNER && !slot->placement.takes_any_node,
         .needs_new_node = slot->placement.needs_new_node,
+        .leaves_zone = slot->gang.leaves_zone,
         .uses_proven = type == OP_START && op_slot_uses_proven(planner->wanted, slot),
     };
     return true;

@@ -196,6 +196,7 @@ void op_gang_on_whole(struct op_slot *slot)
 void op_gang_forget_withdrawals(struct op_slot *slot)
 {
     slot->gang.withdrawals = 0;
+    slot->gang.leaves_zone = false;
 }
 
 /* Whether the pods that are missing were there, or had time enough to appear. */
@@ -260,6 +261,21 @@ static void withdraw(struct op_planner *planner, struct op_slot *slot)
                      planner->now_ns + wait_ns + (int64_t)(dl_hash64(who, sizeof who, 0) % 1024) * wait_ns / 2048);
 }
 
+/* Whether the first pod may have taken the job's zone, which has no room for the others. A gang scheduler then places
+ * none. This comes before an elastic learner would start small. */
+static bool is_held_by_zone(struct op_planner *planner, const struct op_slot *slot, const struct op_instance *gang)
+{
+    if (slot->life.pool >= planner->wanted->pool_count || slot->gang.leaves_zone || gang->state != OP_PENDING ||
+        !gang->unschedulable) {
+        return false;
+    }
+    const struct op_wanted_pool *pool = &planner->wanted->pools[slot->life.pool];
+    int64_t wait_ns = DL_MIN(planner->wanted->limits.settle_ns, pool->gang_pending_ns / 2);
+    return pool->is_tied_to_zone && (gang->pods_placed > 0 || (pool->is_all_or_none && !pool->is_queued)) &&
+           op_planner_is_due(planner, DL_MAX(gang->since_ns, slot->life.expected_since_ns) + wait_ns) &&
+           !op_planner_awaits_node(planner, gang);
+}
+
 void op_planner_judge_gang(struct op_planner *planner, struct op_slot *slot, struct op_instance *gang)
 {
     if (gang->state == OP_TERMINATING || gang->state == OP_LOST) {
@@ -274,6 +290,10 @@ void op_planner_judge_gang(struct op_planner *planner, struct op_slot *slot, str
         gang->end = OP_END_EXIT;
         gang->code = DL_EXIT_OK;
         gang->since_ns = gang->first_left_ns;
+    } else if (is_held_by_zone(planner, slot, gang) && op_planner_withdraw(planner, slot, OP_REASON_UNSCHEDULABLE)) {
+        slot->gang.leaves_zone = true;
+        op_backoff_until(slot, planner->now_ns);
+        gang->state = OP_TERMINATING;
     } else if (gang->state != OP_ENDED && is_stuck(planner, slot, gang)) {
         withdraw(planner, slot);
         if (op_planner_size_on_withdrawal(planner, slot, gang)) {
@@ -283,6 +303,7 @@ void op_planner_judge_gang(struct op_planner *planner, struct op_slot *slot, str
     }
     slot->gang.is_whole = slot->gang.is_whole || gang->pods_seen >= gang->pods;
     slot->gang.withdrawals = gang->state == OP_RUNNING ? 0 : slot->gang.withdrawals;
+    slot->gang.leaves_zone = slot->gang.leaves_zone && gang->state != OP_RUNNING;
 }
 
 void op_planner_retry_gangs(struct op_planner *planner)

@@ -70,6 +70,7 @@ struct op_slot_gang {
     bool is_whole;
     int64_t half_since_ns; /* Since when some of its pods have room and others find none; 0: they do not. */
     uint32_t withdrawals;  /* Times in a row that it was taken back for that. */
+    bool leaves_zone;      /* The job's zone had no room for all its pods, and it has not run since. */
 };
 
 struct op_slot_size {

@@ -9,7 +9,7 @@ static const char *const stage_names[] = {"done", "open", "held", "replacing", N
 const struct dl_record_field op_job_record_table = DL_TABLE(
     DL_VALUE("failoverByDefault", job.fails_over_by_default), DL_VALUE("rollsByDefault", job.rolls_by_default),
     DL_VALUE("choosesShards", job.chooses_shards, OPTIONAL), DL_VALUE("chosenShards", job.shards, OPTIONAL),
-    DL_VALUE("chosenFragments", job.fragments, OPTIONAL),
+    DL_VALUE("chosenFragments", job.fragments, OPTIONAL), DL_VALUE("learnersMax", job.learners_max, OPTIONAL),
     DL_GROUP("setup", DL_FIELDS(
         DL_TYPED("stage", job.setup.stage, ENUM, .names = stage_names), DL_VALUE("parameters", job.setup.parameters),
         DL_VALUE("heldFor", job.setup.held_for), DL_VALUE("message", job.setup.message)), OPTIONAL),

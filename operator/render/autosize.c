@@ -17,7 +17,7 @@
 #define MIB 0x1p20
 #define GIB 0x1p30
 #define INITIAL_PARAMETERS_MAX 2000000 /* Such a model fits into the default request. */
-#define PARAMETERS_PER_CORE 5e8        /* With the interval and the learners below. */
+#define PARAMETERS_PER_CORE 5e8        /* Before 0.7.0, with the interval and the learners below. */
 #define CORE_INTERVAL 24.0
 #define CORE_LEARNERS 4.0
 #define CORES_MIN 0.1
@@ -62,7 +62,8 @@ bool op_autosize_is_due(const struct op_autosize *sizing, uint64_t parameters)
 double op_autosize_volume_bytes(const struct op_autosize_caps *caps, const struct dl_spec *spec, uint64_t parameters)
 {
     const struct dl_sizing needs = dl_sizing_of(spec, parameters, 0);
-    uint64_t results = op_spec_is_built_in(spec) ? 0 : needs.volume_results;
+    /* `diloco check` also sizes a manifest whose command comes later, which names no data. */
+    uint64_t results = op_spec_is_built_in(spec) && spec->training.data.paths.count > 0 ? 0 : needs.volume_results;
     return fmin(gib_of(needs.volume_request + results), floor(caps->volume_bytes / GIB)) * GIB;
 }
 
@@ -74,6 +75,7 @@ void op_autosize_grow(struct op_autosize *sizing, const struct op_autosize_caps 
     const struct dl_sizing needs = dl_sizing_of(spec, parameters, sizing->learners);
     uint64_t gib = (uint64_t)(op_autosize_volume_bytes(caps, spec, parameters) / GIB);
     sizing->parameters = parameters;
+    sizing->has_modelled_cpu = true;
     sizing->memory_mib = DL_MAX(sizing->memory_mib, needs.memory_request >> 20);
     sizing->volume_gib = DL_MAX(sizing->volume_gib, gib);
 }
@@ -109,6 +111,18 @@ static void request(cJSON *container, const char *resource, const char *amount, 
     }
 }
 
+static double cores_of(const struct op_autosize *sizing, const struct dl_spec *spec, uint64_t parameters)
+{
+    if (!sizing->has_modelled_cpu) {
+        double rate = fmax(CORE_INTERVAL / spec->sync.interval, 1) * fmax(sizing->learners / CORE_LEARNERS, 1);
+        return (double)parameters / spec->syncer.shards / PARAMETERS_PER_CORE * rate;
+    }
+    struct dl_spec sized = *spec;
+    sized.learners.has_max = true;
+    sized.learners.max = sizing->learners;
+    return dl_sizing_traffic(&sized, parameters, dl_sizing_step_seconds(parameters)).shard_cores;
+}
+
 static void request_resources(const struct op_autosize *sizing, const struct op_autosize_caps *caps,
                               const struct dl_spec *spec, uint32_t violations, cJSON *container)
 {
@@ -122,8 +136,7 @@ static void request_resources(const struct op_autosize *sizing, const struct op_
         snprintf(amount, sizeof amount, "%.0fMi", (parameters != 0 ? fmin(memory, caps->memory_bytes) : memory) / MIB);
         request(container, "memory", amount, parameters != 0 && (violations & OP_RANGE_MEMORY_ABOVE_LIMIT) != 0);
     }
-    double rate = fmax(CORE_INTERVAL / spec->sync.interval, 1) * fmax(sizing->learners / CORE_LEARNERS, 1);
-    double cores = fmin((double)parameters / spec->syncer.shards / PARAMETERS_PER_CORE * rate, caps->cores);
+    double cores = fmin(cores_of(sizing, spec, parameters), caps->cores);
     if (cores > CORES_MIN && (violations & (OP_RANGE_CPU_TOO_SMALL | OP_RANGE_CPU_TOO_LARGE)) == 0) {
         snprintf(amount, sizeof amount, "%.0fm", cores * 1000);
         request(container, "cpu", amount, (violations & OP_RANGE_CPU_ABOVE_LIMIT) != 0);
@@ -134,6 +147,7 @@ bool op_autosize_apply(const struct op_autosize *sizing, const struct op_autosiz
                        struct dl_spec *spec)
 {
     spec->zone = sizing->zone;
+    spec->avoids_spot = sizing->avoids_spot;
     bool is_relay = spec->invitation[0] != 0;
     if ((is_relay ? sizing->parameters == 0 : sizing->initial_max == UINT64_MAX) ||
         (!sizing->is_enabled && sizing->memory_mib == 0)) {
@@ -167,6 +181,21 @@ bool op_autosize_apply(const struct op_autosize *sizing, const struct op_autosiz
     return text != NULL;
 }
 
+void op_autosize_predict(struct op_autosize *sizing, bool omits_shards, bool omits_volume, uint64_t parameters,
+                         struct dl_spec *spec)
+{
+    const struct op_autosize_caps caps = {op_quantity(DL_SIZING_MEMORY_MAX), DL_SIZING_CORES_MAX,
+                                          op_quantity(DL_SIZING_VOLUME_MAX)};
+    struct op_problem ignored;
+    *sizing = (struct op_autosize){.is_enabled = true, .chooses_shards = omits_shards, .avoids_spot = true};
+    op_autosize_on_spec(sizing, spec, omits_volume);
+    if (op_autosize_is_due(sizing, parameters) &&
+        op_autosize_choose(sizing, &caps, parameters, omits_shards, spec, &ignored)) {
+        op_autosize_grow(sizing, &caps, spec, parameters);
+    }
+    (void)!op_autosize_apply(sizing, &caps, 0, spec);
+}
+
 void op_autosize_output(const struct op_autosize *sizing, const struct dl_spec *spec, uint64_t parameters,
                         char out[sizeof spec->syncer.storage_size])
 {
@@ -184,6 +213,43 @@ void op_autosize_output(const struct op_autosize *sizing, const struct dl_spec *
 struct room { /* What one shard has, in bytes. */
     double memory, volume;
 };
+
+static double given_memory(const struct dl_spec *spec)
+{
+    return op_syncer_memory(spec) > 0 ? op_syncer_memory(spec) : initial_memory(spec);
+}
+
+static double given_cores(const struct dl_spec *spec)
+{
+    DL_AUTO_JSON cJSON *template = cJSON_Parse(spec->syncer.template_json);
+    const cJSON *containers = dl_json_member(dl_json_member(template, "spec"), "containers");
+    double cores = op_container_request(op_tree_named(containers, "syncer"), "cpu");
+    return cores > 0 ? cores : CORES_MIN;
+}
+
+const char *op_autosize_totals(const struct dl_spec *spec, char out[OP_TOTALS_TEXT_MAX])
+{
+    double shards = spec->syncer.shards;
+    snprintf(out, OP_TOTALS_TEXT_MAX, "%.1f cores, %.1f GiB of memory and %.0f GiB of disk", shards * given_cores(spec),
+             shards * given_memory(spec) / GIB, shards * op_quantity(spec->syncer.storage_size) / GIB);
+    return out;
+}
+
+/* The shards cannot change any more. A syncer uses idle cores beyond its request, but needs its memory. */
+void op_autosize_no_room(const struct dl_spec *spec, uint32_t waiting, const char *refusal, struct op_problem *out)
+{
+    bool lacks_memory = strstr(refusal, "Insufficient memory") != NULL;
+    const char *otherwise =
+        !lacks_memory && given_cores(spec) > CORES_MIN
+            ? ", or request cpu: 100m for the container syncer in spec.syncer.template, which may lengthen the interval"
+        : lacks_memory && waiting == spec->syncer.shards ? ", or create the job again with more syncer.shards"
+                                                         : "";
+    op_problem_set(
+        out, "Unschedulable",
+        "%u of %u syncers find no node. Each needs %.2f cores and %.1f GiB: add nodes with that much free%s. "
+        "The scheduler says: %s",
+        waiting, spec->syncer.shards, given_cores(spec), given_memory(spec) / GIB, otherwise, refusal);
+}
 
 static struct dl_shard_limits limits_of(struct room room, uint64_t parameters, bool keeps_fragments)
 {
@@ -211,8 +277,7 @@ void op_autosize_problem(const struct op_autosize *sizing, const struct op_autos
                          const struct dl_spec *spec, uint64_t parameters, struct op_problem *out)
 {
     const struct dl_sizing needs = dl_sizing_of(spec, parameters, spec->learners.replicas);
-    const struct room given = {op_syncer_memory(spec) > 0 ? op_syncer_memory(spec) : initial_memory(spec),
-                               op_quantity(spec->syncer.storage_size)};
+    const struct room given = {given_memory(spec), op_quantity(spec->syncer.storage_size)};
     bool is_sized = sizing->is_enabled && sizing->parameters != 0;
     const struct room most = {is_sized && sizing->omits_memory ? caps->memory_bytes : given.memory,
                               is_sized && sizing->omits_volume ? fmax(caps->volume_bytes, given.volume) : given.volume};

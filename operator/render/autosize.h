@@ -20,15 +20,17 @@ struct op_autosize_caps { /* For one shard. A `memory_bytes` of 0 turns sizing o
 };
 
 struct op_autosize {
-    bool is_enabled;      /* False for jobs that are older than sizing: they keep their resources. */
-    bool chooses_shards;  /* The job began without syncer.shards. */
-    bool omits_volume;    /* The manifest has no syncer.storage.size, */
-    bool omits_memory;    /* or no memory for the syncers. */
-    double written_bytes; /* The manifest's syncer.storage.size, or its default. */
-    uint64_t initial_max; /* The largest model that needs no sizing. UINT64_MAX: the job sets all resources. */
-    uint64_t parameters;  /* The model that the syncers are sized for; 0: they have their initial size. */
-    uint32_t learners;    /* The fleet that they are sized for; 0: an earlier version sized them. */
+    bool is_enabled;       /* False for jobs that are older than sizing: they keep their resources. */
+    bool chooses_shards;   /* The job began without syncer.shards. */
+    bool omits_volume;     /* The manifest has no syncer.storage.size, */
+    bool omits_memory;     /* or no memory for the syncers. */
+    double written_bytes;  /* The manifest's syncer.storage.size, or its default. */
+    uint64_t initial_max;  /* The largest model that needs no sizing. UINT64_MAX: the job sets all resources. */
+    uint64_t parameters;   /* The model that the syncers are sized for; 0: they have their initial size. */
+    uint32_t learners;     /* The fleet that they are sized for; 0: an earlier version sized them. */
+    bool has_modelled_cpu; /* False: an earlier version sized them, and they keep its CPU request. */
     struct dl_zone zone;
+    bool avoids_spot; /* As in dl_spec. */
     /* What the job has been given, by this or an earlier version. It never gets less. 0: the default. */
     uint64_t memory_mib, volume_gib, output_gib;
     uint32_t
@@ -61,6 +63,17 @@ bool op_autosize_grow_relay(struct op_autosize *sizing, const struct op_autosize
  * false for lack of memory. A relay's pods become the spec's shards. */
 bool op_autosize_apply(const struct op_autosize *sizing, const struct op_autosize_caps *caps, uint32_t range_violations,
                        struct dl_spec *spec);
+
+/* Does to a new job's `spec` what an operator with the chart's default limits would. */
+void op_autosize_predict(struct op_autosize *sizing, bool omits_shards, bool omits_volume, uint64_t parameters,
+                         struct dl_spec *spec);
+
+#define OP_TOTALS_TEXT_MAX 96
+/* Writes what all syncers of a completed spec request together. */
+const char *op_autosize_totals(const struct dl_spec *spec, char out[OP_TOTALS_TEXT_MAX]);
+
+/* Says what to do for `waiting` syncers of a completed spec, of which the scheduler has said `refusal`. */
+void op_autosize_no_room(const struct dl_spec *spec, uint32_t waiting, const char *refusal, struct op_problem *out);
 
 /* Writes the size of the output claim: room for the export of the whole model, and at least the manifest's
  * syncer.storage.size. `parameters` 0: unknown. */

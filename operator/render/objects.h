@@ -76,14 +76,14 @@ struct op_render {
     const char *avoided_marks[OP_SUSPECT_NODES_MAX]; /* Their values of OP_LABEL_NODE; NULL: the node has none. */
     const char *avoided_hosts[OP_SUSPECT_NODES_MAX]; /* Their host names. Needed only with `needs_new_node`. */
     uint32_t avoided_count;
-    bool needs_new_node;             /* As in op_change. */
-    const char *kept_node;           /* For a learner's pod: the node that it prefers; NULL: none. */
-    const struct op_pod *first_kept; /* For a learner's pod: its rank 0, if that stays from an earlier incarnation. */
-    const struct op_guest *guest;    /* For OP_OWNED_SPEC and learners of a job with an invitation; otherwise NULL. */
-    uint32_t claim;                  /* For the reader of an export: the number of its shard's claim. */
-    bool has_trained;                /* For OP_OWNED_SPEC: a round has been merged. */
-    bool is_provisional;             /* For OP_OWNED_SPEC: the syncers may still be replaced. */
-    uint32_t range_violations;       /* What a LimitRange has objected to in such pods (admission.h). */
+    bool needs_new_node, leaves_zone; /* As in op_change. */
+    const char *kept_node;            /* For a learner's pod: the node that it prefers; NULL: none. */
+    const struct op_pod *first_kept;  /* For a learner's pod: its rank 0, if that stays from an earlier incarnation. */
+    const struct op_guest *guest;     /* For OP_OWNED_SPEC and learners of a job with an invitation; otherwise NULL. */
+    uint32_t claim;                   /* For the reader of an export: the number of its shard's claim. */
+    bool has_trained;                 /* For OP_OWNED_SPEC: a round has been merged. */
+    bool is_provisional;              /* For OP_OWNED_SPEC: the syncers may still be replaced. */
+    uint32_t range_violations;        /* What a LimitRange has objected to in such pods (admission.h). */
 };
 
 /* Renders an owned object as JSON. Only OP_OWNED_TOKEN reads `token`, only OP_OWNED_SET reads `syncers`, its replicas.
@@ -140,6 +140,9 @@ DL_MUST_CHECK enum dl_rc op_render_group(const struct op_render *render, const s
 
 /* Whether this type of spec.syncer.expose consists of that object. */
 bool op_expose_needs(enum dl_expose_type type, enum op_owned owned);
+
+/* Whether a preference for the job's zone decides where all pods of this pool's learners have to go. */
+bool op_pool_is_tied_to_zone(const struct dl_pool_spec *pool);
 
 /* Whether learners of some pool have several pods. */
 bool op_spec_has_gangs(const struct dl_spec *spec);

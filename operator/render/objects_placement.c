@@ -28,21 +28,21 @@ void op_render_toleration(cJSON *spec, const char *key, const char *effect, doub
     }
 }
 
-/* Learners of one job prefer different nodes, so that a lost node takes few of them along. Karpenter treats
- * the preference as a rule and buys a node for every `maxSkew` learners, so that covers all of them. The scheduler
- * still scores emptier nodes higher. */
-static void spread(const struct op_render *render, cJSON *spec)
+/* Pods of one role prefer different nodes, so that a lost node takes few of them along. Karpenter treats the preference
+ * as a rule and buys a node for every `maxSkew` pods, so that covers all of them. The scheduler still scores emptier
+ * nodes higher. */
+static void spread(const struct op_render *render, enum op_kind kind, cJSON *spec)
 {
     if (cJSON_GetObjectItemCaseSensitive(spec, "topologySpreadConstraints") != NULL) {
         return;
     }
     cJSON *rule = op_tree_append(op_tree_array(spec, "topologySpreadConstraints"));
-    op_tree_number(rule, "maxSkew", DL_MAX(render->spec->learners.max, 1u));
+    op_tree_number(rule, "maxSkew", kind == OP_SYNCER ? DL_SPEC_SHARDS_MAX : DL_MAX(render->spec->learners.max, 1u));
     op_tree_text(rule, "topologyKey", "kubernetes.io/hostname");
     op_tree_text(rule, "whenUnsatisfiable", "ScheduleAnyway");
     cJSON *labels = op_tree_object(op_tree_object(rule, "labelSelector"), "matchLabels");
     op_tree_text(labels, OP_LABEL_JOB, render->spec->name);
-    op_tree_text(labels, OP_LABEL_ROLE, op_kind_name(OP_LEARNER));
+    op_tree_text(labels, OP_LABEL_ROLE, op_kind_name(kind));
 }
 
 /* Returns the terms of the required node affinity, at least one. A node has to match any one of them. */
@@ -87,11 +87,27 @@ static bool has_own_placement(const cJSON *spec)
            cJSON_GetArraySize(dl_json_member(required, "nodeSelectorTerms")) > 1;
 }
 
+static bool prefers_zone(const struct dl_spec *job, const cJSON *spec)
+{
+    return job->zone.is_preferred && !has_own_placement(spec);
+}
+
+static bool shares_a_domain(const struct dl_pool_spec *pool)
+{
+    return pool->pods_per_learner > 1 && pool->gang.topology_key[0] != 0;
+}
+
+bool op_pool_is_tied_to_zone(const struct dl_pool_spec *pool)
+{
+    DL_AUTO_JSON cJSON *template = shares_a_domain(pool) ? cJSON_Parse(pool->template_json) : NULL;
+    return shares_a_domain(pool) && !has_own_placement(dl_json_member(template, "spec"));
+}
+
 /* The scheduler normalizes scores, so the lowest weight counts in full unless the pod has another preference. */
 void op_render_zone(const struct op_render *render, cJSON *spec)
 {
     const struct dl_zone *zone = &render->spec->zone;
-    if (!zone->is_preferred || has_own_placement(spec)) {
+    if (!prefers_zone(render->spec, spec)) {
         return;
     }
     if (zone->name[0] != 0) {
@@ -126,12 +142,18 @@ static bool selects(const cJSON *spec, const struct op_spot_label *label)
     return does;
 }
 
+static bool selects_spot(const cJSON *spec)
+{
+    bool does = false;
+    for (uint32_t i = 0; i < op_spot_label_count; i++) {
+        does = does || selects(spec, &op_spot_labels[i]);
+    }
+    return does;
+}
+
 void op_render_spot_tolerations(cJSON *spec, bool is_scavenging)
 {
-    bool wants_spot = is_scavenging;
-    for (uint32_t i = 0; i < op_spot_label_count; i++) {
-        wants_spot = wants_spot || selects(spec, &op_spot_labels[i]);
-    }
+    bool wants_spot = is_scavenging || selects_spot(spec);
     /* Other taints are an administrator's choice, which only a scavenging pool is meant to override. */
     for (uint32_t i = 0; wants_spot && i < op_spot_label_count; i++) {
         if (is_scavenging || op_spot_labels[i].is_always_tainted) {
@@ -148,18 +170,35 @@ static bool needs_exclusion(const struct op_render *render, const struct op_spot
     return !label->is_always_tainted && !is_rejected;
 }
 
-/* Keeps syncers off spot nodes. On Autopilot a pod only gets one by asking for it. */
-void op_render_syncer_placement(const struct op_render *render, cJSON *spec)
+/* In older jobs, any node affinity lets syncers onto spot nodes. On Autopilot a pod only gets one by asking for it. */
+static void keep_off_spot(const struct op_render *render, cJSON *spec)
 {
-    if (render->options->platform == OP_PLATFORM_AUTOPILOT ||
-        cJSON_GetObjectItemCaseSensitive(op_tree_object(spec, "affinity"), "nodeAffinity") != NULL) {
+    bool has_affinity = dl_json_member(dl_json_member(spec, "affinity"), "nodeAffinity") != NULL;
+    if (render->options->platform == OP_PLATFORM_AUTOPILOT || (has_affinity && !render->spec->avoids_spot)) {
         return;
     }
-    cJSON *rules = op_tree_array(cJSON_GetArrayItem(required_terms(spec), 0), "matchExpressions");
-    for (uint32_t i = 0; i < op_spot_label_count; i++) {
-        if (needs_exclusion(render, &op_spot_labels[i])) {
-            exclude(rules, op_spot_labels[i].key, op_spot_labels[i].value);
+    cJSON *terms = required_terms(spec), *term;
+    cJSON_ArrayForEach(term, terms)
+    {
+        for (uint32_t i = 0; i < op_spot_label_count; i++) {
+            if (needs_exclusion(render, &op_spot_labels[i])) {
+                exclude(op_tree_array(term, "matchExpressions"), op_spot_labels[i].key, op_spot_labels[i].value);
+            }
         }
+    }
+}
+
+void op_render_syncer_placement(const struct op_render *render, cJSON *spec)
+{
+    if (render->spec->avoids_spot && selects_spot(spec)) {
+        op_render_spot_tolerations(spec, false);
+    } else {
+        keep_off_spot(render, spec);
+    }
+    if (prefers_zone(render->spec, spec)) {
+        op_render_zone(render, spec);
+        /* The scheduler spreads a StatefulSet over the zones, unless its pods have a constraint of their own. */
+        spread(render, OP_SYNCER, spec);
     }
 }
 
@@ -236,14 +275,13 @@ void op_render_learner_placement(const struct op_render *render, const struct op
                                  const struct dl_pool_spec *pool, cJSON *root)
 {
     cJSON *spec = op_tree_object(root, "spec");
-    /* A gang that must share a domain would return for ever to a zone with room for only its first pod. */
-    if (pool->pods_per_learner <= 1 || pool->gang.topology_key[0] == 0) {
+    if (!shares_a_domain(pool) || (!render->leaves_zone && !pod->is_spare)) {
         op_render_zone(render, spec);
     }
     if (render->kept_node != NULL) {
         prefer_node(render->kept_node, spec);
     } else if (pod->pods <= 1 && !pod->is_spare) {
-        spread(render, spec);
+        spread(render, OP_LEARNER, spec);
     }
     if (render->options->platform != OP_PLATFORM_AUTOPILOT) {
         avoid_nodes(render, root);

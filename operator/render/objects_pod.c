@@ -410,7 +410,6 @@ enum dl_rc op_render_syncer_template(const struct op_render *render, cJSON *into
     op_owned_name(OP_OWNED_TOKEN, render->spec->name, render->job_uid, secret);
     complete_pod(render, spec, secret, true);
     op_render_syncer_placement(render, spec);
-    op_render_zone(render, spec);
     add_syncer_container(render, spec);
     op_render_volume_group(render, spec);
     rc = op_architecture_constrain(render->options, spec, where, err);

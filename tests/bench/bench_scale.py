@@ -23,7 +23,7 @@ from sleeping import Ensemble, manifest, start_tool
 REPEATS, SMALL_PARAMETERS = 3, 2**24
 TLS_SECONDS_PER_GB, GLOO_SECONDS_PER_GB, DISK_GB_PER_SECOND = 2.0, 0.43, 0.125
 CONNECTION_SECONDS_PER_GB = 8 / 5  # EC2 limits a connection to 5 Gbit/s.
-LEARNER_CORES, SYNCER_CORES = 8, 2
+LEARNER_CORES = 8
 WARMUP_STEPS, WINDOW_STEPS = 60, 72
 GPU_PRICE, CORE_PRICE, MEMORY_PRICE, DISK_PRICE = 2.25, 0.033, 0.00375, 0.08 / 730  # Dollars an hour; sizes in GiB.
 
@@ -42,6 +42,7 @@ class Model:
 class Sizes:
     job: dict[str, Any]
     fragments: int
+    cores: float
     memory_gib: float
     volume_gib: float
 
@@ -72,12 +73,14 @@ def size(build: pathlib.Path, model: Model, shards: int | None) -> Sizes:
                                    check(build, job, model))[0]
     job["spec"]["syncer"] = {"shards": shards or int(chosen)}
     job["spec"]["sync"]["fragments"] = int(fragments or 24)
-    memory, volume = re.findall(r"([\d.]+) GiB of memory, a volume of ([\d.]+)", check(build, job, model))[0]
-    return Sizes(job, int(fragments or 24), float(memory), float(volume))
+    said = check(build, job, model)
+    cores = float(re.findall(r"all syncers +([\d.]+) cores", said)[0]) / job["spec"]["syncer"]["shards"]
+    memory, volume = re.findall(r"([\d.]+) GiB of memory, a volume of ([\d.]+)", said)[0]
+    return Sizes(job, int(fragments or 24), cores, float(memory), float(volume))
 
 
 def cost_share(model: Model, sizes: Sizes) -> float:
-    each = SYNCER_CORES * CORE_PRICE + sizes.memory_gib * MEMORY_PRICE + sizes.volume_gib * DISK_PRICE
+    each = sizes.cores * CORE_PRICE + sizes.memory_gib * MEMORY_PRICE + sizes.volume_gib * DISK_PRICE
     return float(sizes.job["spec"]["syncer"]["shards"] * each / (model.fleets[-1] * model.ranks * GPU_PRICE))
 
 
@@ -90,9 +93,10 @@ class Job:
         self.gloo = per_byte * max(GLOO_SECONDS_PER_GB, CONNECTION_SECONDS_PER_GB * model.imbalance / model.ranks)
         self.costs = ("env", f"LD_PRELOAD={library}", f"TLS_SECONDS={TLS_SECONDS_PER_GB * per_byte}",
                       f"CONNECTION_SECONDS={CONNECTION_SECONDS_PER_GB * per_byte}")
+        processors = max(int(sizes.cores), 1)  # The rest of the request is for merging, which is free here.
         for shard in range(e.shards):
             e.start_syncer(shard, timeout=120, prefix=(
-                *self.costs, f"DISK_SECONDS={per_byte / DISK_GB_PER_SECOND}", f"PROCESSORS={SYNCER_CORES}",
+                *self.costs, f"DISK_SECONDS={per_byte / DISK_GB_PER_SECOND}", f"PROCESSORS={processors}",
                 f"MEMORY_BYTES={sizes.memory_gib * 2**30 / scale}"))
 
     def start_learner(self, learner: int) -> None:

@@ -101,6 +101,38 @@ def upgrade_under_a_running_job():
         print(f"{len(committed)} versions kept; validation loss {losses}")
 
 
+def a_job_keeps_its_maximum_and_its_sized_syncers():
+    """Its pool asks for more learners than the old default allows. They select no node, so they cost nothing."""
+    nowhere = {"spec": {"nodeSelector": {"diloco.test/nowhere": "true"}}}
+    pools = [{"name": "spare", "replicas": 0, "scavenge": {"max": 40}, "template": nowhere},
+             {"name": "steady", "replicas": 1, "template": kube.pod_template()}]
+    job = kube.job(JOB, replicas=1, pools=pools,
+                   training={"tokenBudget": 10**9, "batchSequences": 1, "model": {"width": 256, "layers": 3}})
+    del job["spec"]["learners"]["max"], job["spec"]["syncer"]["template"]
+    with OldRelease("diloco", "diloco-system") as release, Namespace("older") as namespace:
+        def running():
+            pods = namespace.list("pods", f"diloco.dev/job={JOB}")
+            return {(kube.uid(pod), kube.restarts(pod)) for pod in pods if pod["spec"].get("nodeName")}
+
+        def rounds():
+            return namespace.job(JOB).get("status", {}).get("syncer", {}).get("round", 0)
+
+        def maximum():
+            told = next(one["data"]["job.json"] for one in namespace.list("configmaps", f"diloco.dev/job={JOB}"))
+            return json.loads(told)["spec"]["learners"]["max"]
+
+        namespace.apply(job)
+        wait("the job trains", 300, lambda: rounds() > 4)
+        pods, before = running(), maximum()
+        release.upgrade()
+        wait("the new operator has reconciled the job", 120,
+             lambda: is_new(namespace.get("statefulset", f"{JOB}-syncer")["spec"]["template"]))
+        seen = rounds()
+        wait("more rounds", 300, lambda: rounds() > seen + 4)
+        check(running() == pods, "the upgrade restarted a pod")
+        check(maximum() == before == 16, f"learners.max went from {before} to {maximum()}")
+
+
 def a_pinned_syncer_image_still_exports():
     pinned = {"spec": {"containers": [{"name": "syncer", "image": f"{kube.IMAGE_PREFIX}/diloco-syncer:old"}]}}
     name = test_storage.JOB
@@ -141,4 +173,5 @@ def the_walkthrough():
 
 
 if __name__ == "__main__":
-    kube.main(upgrade_under_a_running_job, a_pinned_syncer_image_still_exports, the_walkthrough)
+    kube.main(upgrade_under_a_running_job, a_job_keeps_its_maximum_and_its_sized_syncers,
+              a_pinned_syncer_image_still_exports, the_walkthrough)

@@ -16,7 +16,7 @@ oldest_streams=66740dd
 oldest_failover=354e5bf4
 newest_without_tails=c0e8e441
 newest_without_warnings=b0d51ec3
-releases=(b0d51ec3 7c8f3435) # 0.4.0 and 0.5.0
+releases=(b0d51ec3 7c8f3435 f3a6ea16) # 0.4.0, 0.5.0 and 0.6.0
 
 for commit in $oldest_data $oldest_programs "${releases[@]}"; do
     tests/compat/old_tree.sh "$commit" > /dev/null
@@ -26,8 +26,10 @@ export OLD_TREE=$trees/$oldest_programs
 release_trees=("${releases[@]/#/$trees/}")
 
 on_cluster() { # on_cluster TREE TEST
-    [ ! -e "$1/images/agent.c" ] || make --no-print-directory -C "$1" SAN= DEBUG= build/release/tools/diloco-agent
-    (cd "$1" && images/build_oci.py --tag old --out build/old-images)
+    local builder=release/images/build_oci.py
+    [ -e "$1/$builder" ] || builder=images/build_oci.py # Before 0.6.0.
+    ! grep -q diloco-agent "$1/Makefile" || make --no-print-directory -C "$1" SAN= DEBUG= build/release/tools/diloco-agent
+    (cd "$1" && "$builder" --tag old --out build/old-images)
     OLD_TREE=$1 KUBECONFIG='' tests/cluster/run.py --build "$build" "tests/compat/$2"
 }
 

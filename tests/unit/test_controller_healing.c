@@ -85,7 +85,7 @@ static void test_syncers_are_sized_once_for_the_reported_model(void)
     UNTIL(contains(SET, "syncer:2") && contains(SET, "OnDelete"));
     stage.syncer_says = "{\"phase\":\"WaitingForLearners\",\"parameters\":1000000000}";
     UNTIL(contains(SET, "\"DILOCO_PARAMETERS_MAX\",\"value\":\"1000000000\"") && contains(CLAIM, "Gi"));
-    CU_ASSERT(contains(SET, "RollingUpdate") && contains(SET, "2000m"));
+    CU_ASSERT(contains(SET, "RollingUpdate") && contains(SET, "1171m"));
     UNTIL(contains(JOB, "sizedFor\\\":1000000000"));
     CU_ASSERT_FALSE(contains(JOB, "SyncerTooSmall"));
 
@@ -129,8 +129,9 @@ static void test_an_upgrade_shrinks_and_restarts_nothing(void)
     stage.syncer_says = "{\"phase\":\"Training\",\"round\":9,\"parameters\":1000000000}";
     restart_operator();
     put_job(CUSTOM(""));
-    UNTIL(contains(SET, "2000m") && contains(JOB, "sizedFor\\\":1000000000"));
+    UNTIL(contains(SET, "1171m") && contains(JOB, "sizedFor\\\":1000000000"));
     upgrade("{\\\"sizing\\\":true,\\\"sizedFor\\\":1000000000,\\\"volumeGi\\\":98}", "25Gi");
+    CU_ASSERT(contains(SET, "2000m"));
     CU_ASSERT(contains(SET, "25600Mi") && contains(JOB, "volumeGi\\\":98") && contains(JOB, "outputGi\\\":98"));
     CU_ASSERT_FALSE(contains(JOB, "SyncerTooSmall"));
     end_stage();

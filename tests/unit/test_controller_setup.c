@@ -129,7 +129,8 @@ static void check_sample(const char *path, uint64_t parameters, int shards, int 
         const cJSON *containers = at(of_shard(&op_res_pods, "", i)->json, "spec", "containers");
         double memory = op_container_request(op_tree_named(containers, "syncer"), "memory");
         CU_ASSERT(fabs(memory - (double)needs.memory_request) <= 0x1p20 && memory <= 32 * GIB);
-        CU_ASSERT_EQUAL(op_container_request(op_tree_named(containers, "syncer"), "cpu"), 2);
+        CU_ASSERT_DOUBLE_EQUAL(op_container_request(op_tree_named(containers, "syncer"), "cpu"),
+                               dl_sizing_traffic(spec, parameters, limits.step_seconds).shard_cores, 1e-3);
         CU_ASSERT(volume_gib(i) * GIB >= (double)needs.volume_request && volume_gib(i) <= 500);
         CU_ASSERT_EQUAL(thing_of(of_shard(&op_res_claims, "state-", i))->fragments, DL_MAX(fragments, 24));
     }
@@ -179,6 +180,45 @@ static void test_only_what_must_change_is_replaced(void)
             CU_FAIL("too much or too little is replaced");
         }
         CU_ASSERT(trains(rows[i].shards) && !says("SyncerTooSmall"));
+        end();
+    }
+}
+
+/* The maximum that the syncers are told, after an edit of the pool and a restart of the operator. */
+static int max_with_scavenging(int learners)
+{
+    PATCH_WITH(job(),
+               "{'spec':{'learners':{'pools':[{'name':'p','scavenge':{'max':%d},'template':{'spec':{'containers':[{'"
+               "name':'learner','image':'i','command':['train']}]}}}]}}}",
+               learners);
+    pass(20);
+    restart_operator();
+    pass(20);
+    int max = 0;
+    EACH_OBJECT(map, &op_res_config_maps)
+    {
+        DL_AUTO_JSON cJSON *told = cJSON_Parse(text_at(map->json, "data", "job.json"));
+        max = (int)cJSON_GetNumberValue(at(dl_json_member(told, "spec"), "learners", "max"));
+    }
+    return max;
+}
+
+static void test_an_omitted_maximum_covers_the_pools_of_a_new_job(void)
+{
+    for (int is_older = 0; is_older < 2; is_older++) {
+        begin(2000000, "");
+        CU_ASSERT_FATAL(comes_to_train(1));
+        if (is_older) {
+            DL_AUTO_JSON cJSON *saved = cJSON_Parse(text_at(job()->json, "status", "controllerState"));
+            cJSON_DeleteItemFromObject(saved, "learnersMax");
+            DL_AUTO_FREE char *text = cJSON_PrintUnformatted(saved);
+            op_tree_text(op_tree_object(job()->json, "status"), "controllerState", text);
+            PATCH_WITH(job(), "{'metadata':{'labels':{'older':'%d'}}}", is_older);
+            restart_operator();
+        }
+        CU_ASSERT_EQUAL(max_with_scavenging(8), 16);
+        CU_ASSERT_EQUAL(max_with_scavenging(20), is_older ? 16 : 20);
+        CU_ASSERT_EQUAL(max_with_scavenging(18), is_older ? 16 : 20);
         end();
     }
 }
@@ -446,6 +486,7 @@ static void test_replacing_an_unchanged_manifest_changes_nothing(void)
 UNIT_MAIN("controller_setup",
           {"the cloud samples get what check recommends", test_the_cloud_samples_get_what_check_recommends},
           {"only what must change is replaced", test_only_what_must_change_is_replaced},
+          {"an omitted maximum covers the pools of a new job", test_an_omitted_maximum_covers_the_pools_of_a_new_job},
           {"the syncers move to the zone of the GPUs", test_the_syncers_move_to_the_zone_of_the_gpus},
           {"the operator may restart at any moment", test_the_operator_may_restart_at_any_moment},
           {"late requests, restarts and edits overlap", test_late_requests_restarts_and_edits_overlap},

@@ -348,6 +348,22 @@ static void test_half_a_learner_is_withdrawn_and_tried_again(void)
     world_release(&c.w);
 }
 
+static void test_half_a_learner_leaves_the_zone_once_and_at_once(void)
+{
+    struct cluster c;
+    cluster_init(&c, 2, 2, 2);
+    c.w.wanted.pools[0].is_tied_to_zone = true;
+    c.w.wanted.limits.settle_ns = 15 * S;
+    c.room = 3;
+    seconds(&c, 10);
+    CU_ASSERT_EQUAL(c.starts, 2);
+    seconds(&c, 20);
+    CU_ASSERT_EQUAL(c.starts, 3);
+    seconds(&c, 60); /* Without the preference, it waits and backs off as any other. */
+    CU_ASSERT(c.starts == 3 && c.count == 2 && c.w.plan.running == 1);
+    world_release(&c.w);
+}
+
 static void test_a_learner_without_any_room_waits(void)
 {
     struct cluster c;
@@ -534,5 +550,6 @@ UNIT_MAIN("plan_gangs", {"one fault", test_one_fault_replaces_the_whole_learner_
           {"a refused pod", test_a_refused_pod_takes_the_others_back},
           {"a new planner", test_a_new_planner_takes_over_whole_learners_only},
           {"half a learner", test_half_a_learner_is_withdrawn_and_tried_again},
+          {"half a learner leaves the zone once and at once", test_half_a_learner_leaves_the_zone_once_and_at_once},
           {"no room at all", test_a_learner_without_any_room_waits}, {"scaling", test_scaling_moves_whole_learners},
           {"scavenging", test_scavenged_learners_come_and_go_whole}, {"any faults", test_any_faults_in_any_order})

@@ -168,7 +168,7 @@ static void test_only_what_is_omitted_is_filled_in(void)
 {
     struct given given = give((struct job){.parameters = 1e8});
     CU_ASSERT(given.memory > 1.2e9 && given.memory < 1.5e9 && given.limit == 0);
-    CU_ASSERT(given.cores == 0.2 && given.volume == 21 * 0x1p30 && given.output == 20 * 0x1p30);
+    CU_ASSERT(given.cores == 0.1 && given.volume == 21 * 0x1p30 && given.output == 20 * 0x1p30);
 
     uint32_t violations = op_range_violations("must be less than or equal to memory limit of 256Mi, "
                                               "maximum cpu usage per Container is 1, but limit is 2");
@@ -237,7 +237,8 @@ static void test_the_largest_fleet_is_counted(void)
                 {"replicas: 4, max: 1024", 1024},
                 {"pools: [{name: a, replicas: 1}, {name: b, replicas: 4, scavenge: {max: 12}}]", 13},
                 {"pools: [{name: a, replicas: 1}, {name: b, replicas: 4, fallback: {pool: a, max: 2}}]", 6},
-                {"pools: [{name: a, replicas: 1, scavenge: {max: 99}}]", 16}};
+                {"pools: [{name: a, replicas: 1, scavenge: {max: 40}}]", 40},
+                {"max: 16, pools: [{name: a, replicas: 1, scavenge: {max: 99}}]", 16}};
     static const double billions[] = {0.1, 1, 3, 8, 30, 70};
     for (size_t i = 0; i < DL_COUNT_OF(rows) * DL_COUNT_OF(billions); i++) {
         char text[200];
@@ -251,6 +252,12 @@ static void test_the_largest_fleet_is_counted(void)
         double load = dl_sizing_traffic(spec, parameters, dl_sizing_step_seconds(parameters)).shard_load;
         CU_ASSERT(load <= DL_SIZING_LOAD_MAX || (dl_sizing_fleet(spec) == 1024 && spec->syncer.shards >= 56));
         CU_ASSERT(spec->sync.fragments <= DL_MAX(6 * spec->syncer.shards, 24u) || spec->syncer.shards == 64);
+        static struct dl_spec_warnings advice;
+        dl_spec_advise(spec, &advice);
+        for (uint32_t k = 0; k < advice.count; k++) { /* None is about what was chosen. */
+            CU_ASSERT(strstr(advice.text[k], "is below fragments") == NULL);
+            CU_ASSERT(spec->learners.has_max || strcmp(advice.path[k], "spec.learners.max") != 0);
+        }
         dl_spec_free(spec);
     }
 }
@@ -285,8 +292,62 @@ static void test_a_templates_placement_wins_over_the_zone(void)
         CU_ASSERT_EQUAL(zone_preferences(pod_of(spec, OP_LEARNER, 0), "spec.affinity"), expected);
         CU_ASSERT_EQUAL(zone_preferences(part_of(spec, OP_OWNED_SET, 1), "spec.template.spec.affinity"), expected);
         CU_ASSERT_EQUAL(op_pod_revision(spec, OP_LEARNER, 0), revision);
+        cJSON *set = part_of(spec, OP_OWNED_SET, 1); /* A constraint turns the scheduler's own over zones off. */
+        CU_ASSERT_EQUAL(at(set, "spec.template.spec.topologySpreadConstraints.0") != NULL, expected);
+        cJSON_Delete(set);
         dl_spec_free(spec);
     }
+}
+
+#define REQUIRED(terms)                                                                                                \
+    "affinity: {nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: [" terms "]}}}"
+#define IN(key, values) "{matchExpressions: [{key: " key ", operator: In, values: [" values "]}]}"
+
+static void test_syncers_go_to_spot_nodes_only_if_selected(void)
+{
+    static const struct {
+        const char *placement;
+        int exclusions, in_older_job; /* One for each term. */
+    } rows[] = {
+        {"", 1, 1},
+        {"nodeSelector: {pool: cpu}", 1, 1},
+        {"affinity: {nodeAffinity: {}}", 1, 0},
+        {"affinity: {nodeAffinity: {preferredDuringSchedulingIgnoredDuringExecution: []}}", 1, 0},
+        {REQUIRED(IN("zone", "a")), 1, 0},
+        {REQUIRED(IN("zone", "a") ", " IN("zone", "b")), 2, 0},
+        {REQUIRED(IN("karpenter.sh/capacity-type", "on-demand")), 1, 0},
+        {REQUIRED(IN("karpenter.sh/capacity-type", "on-demand, spot")), 0, 0},
+        {"nodeSelector: {cloud.google.com/gke-spot: 'true'}", 0, 1},
+    };
+    for (size_t i = 0; i < 2 * DL_COUNT_OF(rows); i++) {
+        char text[512];
+        snprintf(text, sizeof text, "  syncer: {template: {spec: {%s}}}\n", rows[i / 2].placement);
+        struct dl_spec *spec = parse(text);
+        spec->avoids_spot = i % 2 == 0;
+        cJSON *set = part_of(spec, OP_OWNED_SET, 1);
+        DL_AUTO_FREE char *printed = cJSON_PrintUnformatted(set);
+        int found = 0;
+        for (const char *rest = printed; (rest = strstr(rest, "gke-spot\",\"operator\":\"NotIn")) != NULL; rest++) {
+            found++;
+        }
+        CU_ASSERT_EQUAL(found, spec->avoids_spot ? rows[i / 2].exclusions : rows[i / 2].in_older_job);
+        cJSON_Delete(set);
+        dl_spec_free(spec);
+    }
+}
+
+/* A syncer of 1 B parameters and four learners was measured at 0.71 cores, and at 0.89 in the warm-up. */
+static void test_a_syncer_requests_the_cores_that_it_uses(void)
+{
+    CU_ASSERT_DOUBLE_EQUAL(give((struct job){1e9, .learners = 4}).cores, 0.89, 0.02);
+    CU_ASSERT(15 * give((struct job){7e9, .shards = 15, .fragments = 72, .learners = 14}).cores < 21);
+    CU_ASSERT_EQUAL(give((struct job){8e9, .shards = 4, .learners = 64}).cores, caps.cores);
+
+    struct dl_spec *spec = spec_of((struct job){1e9, .learners = 4});
+    struct op_autosize older = {.is_enabled = true, .parameters = 1000000000, .learners = 4};
+    op_autosize_on_spec(&older, spec, true);
+    CU_ASSERT(op_autosize_apply(&older, &caps, 0, spec) && strstr(spec->syncer.template_json, "2000m") != NULL);
+    dl_spec_free(spec);
 }
 
 static void test_traffic_is_that_of_the_full_interval(void)
@@ -322,4 +383,6 @@ UNIT_MAIN("sizing", {"every job fits or gets advice that works", test_every_job_
           {"traffic is that of the full interval", test_traffic_is_that_of_the_full_interval},
           {"the largest fleet is counted", test_the_largest_fleet_is_counted},
           {"a template's placement wins over the zone", test_a_templates_placement_wins_over_the_zone},
+          {"syncers go to spot nodes only if selected", test_syncers_go_to_spot_nodes_only_if_selected},
+          {"a syncer requests the cores that it uses", test_a_syncer_requests_the_cores_that_it_uses},
           {"the capacity page has these figures", test_the_capacity_page_has_these_figures})

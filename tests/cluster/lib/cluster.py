@@ -82,7 +82,6 @@ def start_control_plane(bin_dir, port):
         f"--service-cluster-ip-range={SERVICE_CIDR}", "--allow-privileged=true",
         f"--kubelet-client-certificate={keys}/apiserver-kubelet.crt", f"--kubelet-client-key={keys}/apiserver-kubelet.key",
         f"--kubelet-certificate-authority={keys}/ca.crt", "--kubelet-preferred-address-types=InternalIP",
-        "--feature-gates=PodTopologyLabelsAdmission=true",  # Gives pods their zone; the default from 1.35 on.
         *gates, *(["--runtime-config=scheduling.k8s.io/v1alpha2=true"] if gates else []),
         f"--requestheader-client-ca-file={keys}/ca.crt", "--requestheader-allowed-names=front-proxy",
         "--requestheader-username-headers=X-Remote-User", "--requestheader-group-headers=X-Remote-Group",
