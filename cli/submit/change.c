@@ -11,6 +11,7 @@
 #include "cli/submit/difference.h"
 #include "cli/submit/guest.h"
 #include "cli/submit/resume.h"
+#include "cli/submit/shared_claims.h"
 #include "common/clock.h"
 #include "common/mem.h"
 #include "common/os/file.h"
@@ -159,6 +160,9 @@ static enum dl_rc render(struct resuming *r, const char *document, struct dl_err
     rc = rc == DL_OK ? op_manifests_job(&submission, &r->wanted, err) : rc;
     dl_spec_free(spec);
     op_manifests_warn(r->wanted, stderr);
+    if (rc == DL_OK) {
+        op_shared_claims_warn(r->cluster, r->wanted);
+    }
     return rc;
 }
 

@@ -3,6 +3,7 @@
 
 #include <string.h>
 
+#include "cli/submit/shared_claims.h"
 #include "common/mem.h"
 #include "common/sizing.h"
 #include "common/spec/model_config.h"
@@ -397,6 +398,9 @@ enum dl_rc op_readiness_check(struct op_cluster *cluster, const struct op_readin
         s.learners[i] = render_workers(s.spec, OP_LEARNER, i);
     }
     rc = check_all(&s, wanted->keeps_name, err);
+    if (rc == DL_OK) {
+        op_shared_claims_warn(cluster, wanted->job);
+    }
     for (uint32_t i = 0; i < s.spec->learners.pool_count; i++) {
         cJSON_Delete(s.learners[i].pod);
     }

@@ -126,13 +126,58 @@ def test_storage_quota_and_nodes_are_checked(build):
         me.write({"job.yaml": JOB})
         offer(server, {NODES: node("16Gi"), QUOTAS: quota("requests.storage", "1Ti")})
         done = me.call("check", "--cluster", "job.yaml", "--parameters", "7B")
-        check("the job needs 14" in done.stderr and "GiB of memory" in done.stderr and "by itself" in done.stdout, done)
+        check("the job needs 15" in done.stderr and "GiB of memory" in done.stderr and "by itself" in done.stdout, done)
         offer(server, {CLASSES: GP2})
         done = me.call("submit", "job.yaml", "--", "python3", "train.py")
         check(done.returncode == 2 and "no default storage class" in done.stderr, done)
         check(len(server.objects) == 4 and not (me.folder / "runs").exists(), "a refused submission left something")
         server.objects["/api/v1/namespaces/one/persistentvolumeclaims/state-mine-syncer-0"] = {"spec": {}}
         check(me.call("check", "--cluster", "job.yaml").returncode == 0, "a job that has its claim needs no class")
+
+
+def test_a_claim_for_one_node_is_warned_of(build):
+    def pool(name="p", more="replicas: 1", spec="", claim="corpus"):
+        volumes = ", ".join(f"{{name: {it}, persistentVolumeClaim: {{claimName: {claim}}}}}" for it in "ab")
+        return (f"{{name: {name}, {more}, template: {{spec: {{{spec}volumes: [{volumes}], "
+                "containers: [{name: learner, image: own}]}}}")
+
+    def job(*pools):
+        return JOB.replace("{replicas: 3}", f"{{pools: [{', '.join(pools)}]}}")
+
+    def claim(asked, bound=None):
+        return {"spec": {"accessModes": [asked]}, "status": {"accessModes": bound} if bound else {}}
+
+    once, pinned = claim("ReadWriteOnce"), "nodeSelector: {kubernetes.io/hostname: a}, "
+    # The claim, the manifest, and the pods that the warning counts. None: there is no warning.
+    cases = [
+        (once, job(pool()), None),
+        (once, job(pool(), pool("q", claim="other")), None),
+        (once, job(pool(more="replicas: 2")), 2),
+        (once, job(pool(more="replicas: 1, podsPerLearner: 4")), 4),
+        (once, job(pool(more="replicas: 1, scavenge: {max: 6}")), 6),
+        (once, job(pool(), pool("q")), 2),
+        (once, job(pool("q", "replicas: 0"), pool(more="replicas: 1, fallback: {pool: q, max: 1}")), 2),
+        (once, job(pool()) + "  evaluator: {command: [python3, train.py]}\n", 2),
+        (once, job(pool(spec=pinned), pool("q", spec=pinned)), None),
+        (once, job(pool(spec=pinned), pool("q", spec="nodeSelector: {kubernetes.io/hostname: b}, ")), 2),
+        (claim("ReadWriteOncePod"), job(pool(more="replicas: 2", spec=pinned)), 2),
+        *((it, job(pool(more="replicas: 2")), None) for it in (
+            claim("ReadOnlyMany"), claim("ReadWriteMany"),
+            claim("ReadWriteOnce", ["ReadWriteOnce", "ReadOnlyMany"]), FORBIDDEN)),
+    ]
+    path = "/api/v1/namespaces/one/persistentvolumeclaims/corpus"
+    with project(build) as me, cluster(me.folder.parent) as server:
+        offer(server, {})
+        for found, manifest, pods in cases:
+            server.objects[path] = found
+            me.write({"job.yaml": manifest})
+            done = me.call("check", "--cluster", "job.yaml", "--", "python3", "train.py")
+            check(done.returncode == 0 and done.stderr.count("warning: claim corpus is") == bool(pods)
+                  and (not pods or f"up to {pods} pods" in done.stderr), f"{found} {manifest}: {done}")
+        server.objects[path] = once
+        me.write({"job.yaml": JOB})
+        done = me.call("submit", "job.yaml", "--data", "corpus", "--", "python3", "train.py")
+        check("corpus is ReadWriteOnce, so only one node can attach it, but up to 3 pods" in done.stderr, done)
 
 
 def test_check_needs_no_cluster_unless_one_is_named(build):

@@ -93,7 +93,7 @@ ORDER = {
     "cli/backend": ["target", "checkpoints", "run", "job", "inviter", "dashboard"],
     "cli/submit": [
         "credentials", "listing", "archive", "difference", "yaml_tree", "manifests", "resume", "guest",
-        "cluster", "readiness", "code", "join", "start", "change",
+        "cluster", "shared_claims", "readiness", "code", "join", "start", "change",
     ],
     "cli/commands": ["cli", "options", "check_sizes", "cmd", "main"],
     "worker/link/core": [
