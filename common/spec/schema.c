@@ -442,7 +442,7 @@ static const char status_after_phase[] =
     "                        pods: {type: integer, format: int64, description: Pods of the running learners.}\n"
     "                        shrunk: {type: integer, format: int64, description: Running below podsPerLearner.}\n"
     "                        fallback: {type: integer, format: int64, description: Replicas in the fallback pool.}\n"
-    "                        message: {type: string, description: Why they are there.}\n"
+    "                        message: {type: string, description: Why the pool lacks nodes.}\n"
     "                      required: [name]\n"
     "                  outdated: {type: integer, format: int64, description: Learners that an edit has yet to "
     "replace.}\n"

@@ -313,6 +313,11 @@ static bool is_degraded(const struct op_job *job)
     return job->status->conditions.items[DL_CONDITION_DEGRADED].status == OP_TRUE;
 }
 
+static bool is_waiting(const struct op_job *job)
+{
+    return strcmp(job->status->conditions.items[DL_CONDITION_DEGRADED].reason, OP_REASON_WAITS_FOR_ROOM) == 0;
+}
+
 static bool has_failed(const struct op_job *job)
 {
     return job->life->has_phase && job->life->phase == OP_JOB_FAILED;
@@ -357,6 +362,9 @@ void op_controller_metrics(const struct op_controller *c, struct dl_metrics *met
     }
     dl_metrics_family(metrics, "diloco_job_degraded", "gauge", "1 for each job whose condition Degraded is True.");
     write_troubled(c, metrics, is_degraded, DL_CONDITION_DEGRADED);
+    dl_metrics_family(metrics, "diloco_job_waiting", "gauge",
+                      "1 for each job that lacks a quorum but not its learners.min, and waits for capacity.");
+    write_troubled(c, metrics, is_waiting, DL_CONDITION_DEGRADED);
     dl_metrics_family(metrics, "diloco_job_syncer_down", "gauge",
                       "1 for each job that has run and now lacks a syncer.");
     write_troubled(c, metrics, has_lost_a_syncer, DL_CONDITION_DEGRADED);

@@ -27,6 +27,7 @@
 #include "operator/controller/syncers.h"
 #include "operator/controller/token.h"
 #include "operator/controller/unchanged.h"
+#include "operator/controller/waits.h"
 #include "operator/controller/workers.h"
 #include "operator/controller/zones.h"
 #include "operator/kube/slice.h"
@@ -45,6 +46,7 @@ struct whole_job { /* One allocation holds a job and the state of its modules. *
     struct op_job_setup setup;
     struct op_job_admission admission;
     struct op_job_workers workers;
+    struct op_job_waits waits;
     struct op_job_spares spares;
     struct op_job_ends ends;
     struct op_job_syncers syncers;
@@ -239,6 +241,7 @@ static struct op_job *job_new(struct op_controller *c, const struct op_object *o
                            .setup = &whole->setup,
                            .admission = &whole->admission,
                            .workers = &whole->workers,
+                           .waits = &whole->waits,
                            .spares = &whole->spares,
                            .ends = &whole->ends,
                            .syncers = &whole->syncers,

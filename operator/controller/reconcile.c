@@ -210,7 +210,8 @@ static bool plan(struct turn *t)
     t->wanted.needs_quota = lacks_syncers && job->admission->needs_quota;
     t->wanted.rolls = op_life_rolls(job);
     t->wanted.acceptance = job->proven->acceptance;
-    t->wanted.is_quota_full = strcmp(job->pod_problem.reason, "QuotaExceeded") == 0;
+    t->wanted.is_quota_full =
+        strcmp(job->pod_problem.reason, "QuotaExceeded") == 0 || op_planner_is_over_quota(job->planner);
     t->wanted.holds_evaluator = job->is_built_in && job->owned->done[OP_OWNED_OUTPUT] == 0; /* It mounts that claim. */
     if (job->guest != NULL) {
         int64_t held_until_ns = op_guest_limit_hold(job->guest, job->learner_patience_ns, t->now_ns);

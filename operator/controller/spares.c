@@ -167,7 +167,9 @@ static void after_spare(struct op_controller *c, struct op_job *job, const struc
 {
     if (result->rc != DL_OK && result->rc != DL_EEXISTS) {
         job->spares->due_ns = op_loop_now_ns(c->loop) + SPARE_BACKOFF_NS;
-        op_job_event(c, job, true, "CannotGrow", "Start", "spare pod %s was refused: %s", action->name,
+        uint32_t pool = action->change.pool;
+        bool is_normal = op_result_is_quota(result) && pool != OP_POOL_NONE && job->wanted.pools[pool].scavenges;
+        op_job_event(c, job, !is_normal, "CannotGrow", "Start", "spare pod %s was refused: %s", action->name,
                      op_request_text(result));
     }
 }
@@ -187,7 +189,10 @@ static bool create_spare(struct turn *t, const struct op_pod_id *pod, uint32_t p
     }
     char name[OP_CHILD_NAME_MAX];
     op_pod_name(t->job->name, pod, name);
-    op_request(t->c, t->job, OP_CREATE, &op_res_pods, name, text, (struct op_pending){.done = after_spare});
+    op_request(t->c, t->job, OP_CREATE, &op_res_pods, name, text,
+               (struct op_pending){
+                   .done = after_spare,
+                   .change = {.type = OP_START, .kind = OP_LEARNER, .pool = pool, .incarnation = pod->incarnation}});
     return true;
 }
 

@@ -13,6 +13,7 @@
 #include "operator/controller/request.h"
 #include "operator/controller/sizing.h"
 #include "operator/controller/spares.h"
+#include "operator/controller/waits.h"
 #include "operator/controller/workers.h"
 
 static void go_on(struct op_controller *c, struct op_job *job, const struct op_change *change, const char *version);
@@ -128,6 +129,28 @@ void op_start_tell_shrunk(struct op_controller *c, struct op_job *job, const str
     }
 }
 
+/* A pool that scavenges asks for more than its quota admits, so waits.c decides whether that is a problem. */
+static void note_refusal(struct op_job *job, const struct op_pending *action, const struct op_result *result)
+{
+    const struct op_change *change = &action->change;
+    char what[OP_CHILD_NAME_MAX + 8];
+    struct op_problem problem;
+    snprintf(what, sizeof what, "Pod %s", action->name);
+    op_request_problem(result, what, &problem);
+    bool is_quota = op_result_is_quota(result);
+    if (is_quota && change->kind == OP_LEARNER && change->pool != OP_POOL_NONE &&
+        job->wanted.pools[change->pool].scavenges) {
+        op_waits_note(job, change->pool, problem.message);
+    } else {
+        job->pod_problem = problem;
+    }
+    if (job->planner != NULL && is_quota) {
+        op_plan_on_quota_refusal(job->planner, change, action->rank, result->message, dl_wall_ns());
+    } else if (job->planner != NULL && (result->rc == DL_EINVAL || result->rc == DL_EDENIED)) {
+        op_plan_on_start_rejected(job->planner, change);
+    }
+}
+
 static void after_start(struct op_controller *c, struct op_job *job, const struct op_pending *action,
                         const struct op_result *result)
 {
@@ -154,13 +177,7 @@ static void after_start(struct op_controller *c, struct op_job *job, const struc
         return;
     }
     if (action->generation == job->generation && !op_workers_learn(job, action, result)) {
-        char what[OP_CHILD_NAME_MAX + 8];
-        snprintf(what, sizeof what, "Pod %s", action->name);
-        op_request_problem(result, what, &job->pod_problem);
-        if (job->planner != NULL &&
-            (result->rc == DL_EINVAL || (result->rc == DL_EDENIED && !op_result_is_quota(result)))) {
-            op_plan_on_start_rejected(job->planner, change);
-        }
+        note_refusal(job, action, result);
     }
     op_start_refused(c, job, change);
 }

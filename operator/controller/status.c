@@ -21,6 +21,7 @@
 #include "operator/controller/saved.h"
 #include "operator/controller/sizing.h"
 #include "operator/controller/token.h"
+#include "operator/controller/waits.h"
 #include "operator/kube/queue.h"
 #include "operator/reconcile/storage_problem.h"
 
@@ -116,16 +117,13 @@ static void find_problem(struct turn *t)
         op_problem_set(&t->problem, "SyncerTooSmall", "%s", job->record.job.setup.message);
         return;
     }
-    if (take(t, &job->pod_problem)) {
+    if (take(t, &job->pod_problem) || op_waits_find_quota_problem(t)) {
         return;
     }
     for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
         const struct op_held_pod *held = t->bucket->pods[i];
-        uint32_t pool = op_wanted_pool_index(&job->wanted, held->pod.pool);
-        op_problem_of_pod(&held->pod, &held->events, held->name,
-                          held->pod.kind == OP_LEARNER && pool != OP_POOL_NONE &&
-                              (t->plan.pools[pool].scavenged > 0 || t->plan.pools[pool].is_covered),
-                          t->wall_ns, &t->problem);
+        op_problem_of_pod(&held->pod, &held->events, held->name, op_waits_is_normal(t, &held->pod), t->wall_ns,
+                          &t->problem);
     }
     op_sizing_explain_wait(t);
     /* Running learners ride out a short silence, but a site without any is told at once why none starts. */
@@ -361,6 +359,7 @@ static void find_shortages(const struct turn *t, const char *shortages[OP_POOL_N
 void op_status_say(struct turn *t)
 {
     struct op_job *job = t->job;
+    op_waits_follow(t);
     find_problem(t);
     find_rollout_problem(t);
     if (t->risk == OP_RISK_CERTAIN) {
@@ -402,6 +401,9 @@ void op_status_say(struct turn *t)
         .now_ns = t->wall_ns,
     };
     find_shortages(t, facts.shortages);
+    for (uint32_t pool = 0; pool < DL_SPEC_POOLS_MAX; pool++) {
+        facts.waits[pool] = job->waits->reasons[pool][0] != 0 ? job->waits->reasons[pool] : NULL;
+    }
     enum op_job_phase phase = op_facts_phase(&facts);
     op_life_on_phase(job, phase, t->wall_ns);
     facts.started_ns = job->life->started_ns;

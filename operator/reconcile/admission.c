@@ -4,6 +4,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "common/hash/hash.h"
 #include "common/mem.h"
 #include "operator/reconcile/quantity.h"
 
@@ -59,4 +60,10 @@ bool op_quota_can_fit(const char *message)
         }
     }
     return true;
+}
+
+uint64_t op_quota_usage(const char *message)
+{
+    const char *used = strstr(message, ", used: ");
+    return used != NULL ? dl_hash64(used, strlen(used), 0) : 0;
 }

@@ -26,4 +26,7 @@ uint32_t op_range_violations(const char *message);
 /* Whether a message "exceeded quota" is about a pod that would fit if other pods left. */
 bool op_quota_can_fit(const char *message);
 
+/* A digest of what such a refusal says is in use. It changes when a pod that counts towards the quota leaves. */
+uint64_t op_quota_usage(const char *message);
+
 #endif

@@ -146,6 +146,37 @@ static bool is_below_minimum(const struct op_facts *facts)
     return facts->plan->connected + facts->wanted->remote_learners < DL_MAX(facts->learners_min, 1u);
 }
 
+/* Returns the first pool that waits for room, or OP_POOL_NONE. */
+static uint32_t find_waiting_pool(const struct op_facts *facts)
+{
+    for (uint32_t i = 0; i < facts->wanted->pool_count; i++) {
+        if (facts->waits[i] != NULL) {
+            return i;
+        }
+    }
+    return OP_POOL_NONE;
+}
+
+/* Whether a job on a cluster may be without a quorum: it has its learners.min, and none or no room for more. */
+static bool may_wait(const struct op_facts *facts)
+{
+    uint32_t connected = facts->plan->connected + facts->wanted->remote_learners;
+    return facts->namespace != NULL && connected >= facts->learners_min &&
+           (connected == 0 || find_waiting_pool(facts) != OP_POOL_NONE);
+}
+
+/* Continues a message that counts learners. */
+static const char *describe_wait(const struct op_facts *facts, char out[OP_CONDITION_MESSAGE_MAX])
+{
+    uint32_t pool = find_waiting_pool(facts);
+    out[0] = 0;
+    if (pool != OP_POOL_NONE) {
+        snprintf(out, OP_CONDITION_MESSAGE_MAX, "; pool %.63s waits: %.270s", facts->wanted->pools[pool].name,
+                 facts->waits[pool]);
+    }
+    return out;
+}
+
 struct verdict {
     enum op_truth status;
     const char *reason;
@@ -241,11 +272,12 @@ static struct verdict of_degraded(const struct op_facts *facts, enum op_job_phas
                        "diloco.Learner, or cannot reach the syncers (see diloco logs)",
                        plan->absent_id);
     }
-    if (facts->view != NULL && !has_quorum(facts) && !is_ending) {
+    bool lacks_quorum = facts->view != NULL && !has_quorum(facts) && !is_ending, waits = may_wait(facts);
+    if (lacks_quorum && !waits) {
         return verdict(OP_TRUE, "WaitingForQuorum", "%u/%u learners", facts->view->quorum_have,
                        facts->view->quorum_need);
     }
-    if (is_below_minimum(facts) && !is_ending) {
+    if (is_below_minimum(facts) && !is_ending && !waits) {
         return verdict(OP_TRUE, "BelowMinimum", "%u learners connected, learners.min is %u",
                        plan->connected + facts->wanted->remote_learners, facts->learners_min);
     }
@@ -269,6 +301,10 @@ static struct verdict of_degraded(const struct op_facts *facts, enum op_job_phas
     }
     if (facts->crossing != NULL && facts->crossing->reason[0] != 0) {
         return verdict(OP_TRUE, facts->crossing->reason, "%s", facts->crossing->message);
+    }
+    if (waits && (lacks_quorum || (is_below_minimum(facts) && !is_ending))) {
+        return verdict(OP_FALSE, OP_REASON_WAITS_FOR_ROOM, "%u/%u learners connected%s", plan->connected, plan->desired,
+                       describe_wait(facts, advice));
     }
     return verdict(OP_FALSE, "AsWanted", "%u/%u learners connected", plan->connected, plan->desired);
 }
@@ -412,6 +448,9 @@ static void put_fallback(const struct op_facts *facts, uint32_t pool, struct dl_
                  facts->wanted->pools[facts->wanted->pools[pool].fallback_pool].name, lent,
                  why != NULL ? why : "they return as their replacements begin to train");
         dl_json_put_text(out, "message", text);
+    } else if (facts->waits[pool] != NULL) {
+        snprintf(text, sizeof text, "waits: %.370s", facts->waits[pool]);
+        dl_json_put_text(out, "message", text);
     }
 }
 
@@ -552,8 +591,8 @@ static void put_message(const struct op_facts *facts, struct dl_json_out *out)
     if (is_hindered(facts, phase)) {
         snprintf(text, sizeof text, "%.40s: %.320s", facts->problem->reason, facts->problem->message);
     } else if (phase == OP_JOB_RUNNING && facts->view != NULL && !has_quorum(facts)) {
-        snprintf(text, sizeof text, "WaitingForQuorum %u/%u learners", facts->view->quorum_have,
-                 facts->view->quorum_need);
+        snprintf(text, sizeof text, "WaitingForQuorum %u/%u learners%.340s", facts->view->quorum_have,
+                 facts->view->quorum_need, describe_wait(facts, (char[OP_CONDITION_MESSAGE_MAX]){0}));
     } else if (phase == OP_JOB_SUSPENDING) {
         snprintf(text, sizeof text, "%u pods are still there", facts->active);
     } else if (phase == OP_JOB_RUNNING && loses_work(facts)) {

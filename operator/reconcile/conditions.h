@@ -18,6 +18,9 @@
 
 #define OP_STATUS_INTERVAL_NS INT64_C(5000000000) /* Least time between two writes of one job's status. */
 
+/* The reason of a false Degraded: the job does not train, and that is normal. */
+#define OP_REASON_WAITS_FOR_ROOM "WaitingForCapacity"
+
 struct op_problem {
     char reason[OP_CONDITION_REASON_MAX]; /* CamelCase; empty: none. */
     char message[OP_CONDITION_MESSAGE_MAX];
@@ -35,6 +38,9 @@ struct op_pod_events; /* pod_events.h */
  * `is_extra`: the pod belongs to a pool that scavenges and may wait for room, which is no problem. */
 void op_problem_of_pod(const struct op_pod *pod, const struct op_pod_events *events, const char *name, bool is_extra,
                        int64_t now_ns, struct op_problem *worst);
+
+/* Whether the scheduler blames a volume for leaving the pod without a node. */
+bool op_pod_waits_for_volume(const struct op_pod *pod);
 
 /* Sets `out` if a trial has failed. `failure` describes how its pod failed, or why that was rejected. */
 void op_problem_of_halt(const struct op_halt *halt, const char *job, const char *failure, struct op_problem *out);
@@ -83,6 +89,7 @@ struct op_facts {
     bool lacks_weights;                       /* A syncer is loading them, or waiting for them. */
     double lost_seconds, lost_tokens;         /* Training that no syncer has heard of (outage.h). */
     const char *shortages[OP_POOL_NONE + 1];  /* Why a pool that falls back gets no nodes; NULL: unknown. */
+    const char *waits[DL_SPEC_POOLS_MAX];     /* What a pool that scavenges waits for; NULL: nothing. */
     uint64_t restarts;
     const char *last_end, *last_failure; /* They describe learners; NULL or empty: there was none. */
     const char *evaluator_failure;       /* May be NULL. */

@@ -38,9 +38,10 @@
  *                would cost its quota or its place in the queue.
  *   Autoscalers  No timer withdraws a pod while an autoscaler says that its node is on its way.
  *   Scavenging   A pool asks for more learners in growing steps while each of them has a node or is promised one.
- *                Those that get none are withdrawn, and the pool backs off (plan_scavenge.c).
+ *                Those that get none are withdrawn, and the pool backs off for two cooldowns at most. A start error
+ *                stops the growth, and of the learners that fail to start only one stays (plan_scavenge.c).
  *   Yielding     Where the scheduler does not preempt, the evaluator and scavenged learners are withdrawn for a regular
- *                learner that finds no room (plan_yield.c).
+ *                learner that finds no room or no quota (plan_yield.c).
  *   Fallback     Another pool runs substitutes for replicas that get no node, until those train (plan_fallback.c).
  *   Joining      A learner that ends with 0 without having joined is given up. One that runs without joining is
  *                reported, and later restarted (plan_join.c).
@@ -125,6 +126,7 @@ struct op_instance {
     bool is_refused;     /* With OP_PENDING: an autoscaler has said that it adds no node. */
     bool is_unsupported; /* With `is_refused`: the reason is that the pod names nodes. */
     bool is_pulling;     /* With OP_STARTING: an image is being pulled. */
+    bool is_failing;     /* A pod of it is on a node, and an error keeps it from running (pod_start.h). */
     bool awaits_spares;  /* One of its spare pods is getting its node or its image. */
     uint64_t behind;     /* Versions of a fragment that a learner has yet to apply, the most over fragments. */
     double tokens_per_second;
@@ -193,6 +195,13 @@ struct op_wanted_pool {
     bool has_proven;   /* That is an earlier template. */
     bool has_new_data; /* With `has_proven`: the data revision has changed since, so losses are not comparable. */
 };
+
+/* The longest time for which a scavenging pool does not ask for capacity. Nothing else shows that capacity is back: an
+ * autoscaler adds no node unless a pod asks, and the operator does not see other workloads' pods end. */
+static inline int64_t op_pool_longest_wait_ns(const struct op_wanted_pool *pool)
+{
+    return 2 * pool->cooldown_ns;
+}
 
 enum op_stop_wish { OP_WISH_NONE, OP_WISH_STOP, OP_WISH_KILL };
 
@@ -344,6 +353,8 @@ struct op_plan_pool {
     uint32_t size, shrunk;      /* The running learners' sizes added up; how many of them are below the full size. */
     uint32_t excluded;          /* Not 0: this call has excluded the sizes up to this one, */
     int64_t excluded_ns;        /* for so long. */
+    bool may_lack_room;         /* It scavenges, and backs off or has a learner without a node. */
+    bool is_over_quota;         /* A quota refuses one of its learners. */
     bool is_newly_proven;       /* Remember its current template as the proven one. */
 };
 
@@ -419,6 +430,12 @@ void op_plan_on_start_failed(struct op_planner *planner, const struct op_wanted 
 
 /* The same for a start whose pod is invalid or forbidden. Call this in addition. */
 void op_plan_on_start_rejected(struct op_planner *planner, const struct op_change *start);
+
+/* The same for each pod that a ResourceQuota has refused, with the API server's message. Call this in addition. */
+void op_plan_on_quota_refusal(struct op_planner *planner, const struct op_change *start, uint32_t rank,
+                              const char *message, int64_t now_ns);
+/* Whether a quota has refused the last start of some wanted learner. */
+bool op_planner_is_over_quota(const struct op_planner *planner);
 
 /* An instance was seen and is gone again, maybe both between two calls. */
 void op_plan_on_gone(struct op_planner *planner, enum op_kind kind, uint32_t id, uint64_t incarnation, int64_t now_ns);

@@ -76,10 +76,14 @@ void op_backoff_on_running(const struct op_planner *planner, struct op_slot *slo
     slot->backoff.failed_starts = instance->step > 0 ? 0 : slot->backoff.failed_starts;
 }
 
-void op_backoff_on_stopped(struct op_slot *slot, bool is_failed_start)
+void op_backoff_on_stopped(struct op_slot *slot, const struct op_instance *failed_start)
 {
     slot->backoff.stepping_since_ns = 0;
-    slot->backoff.failed_starts += is_failed_start ? 1 : 0;
+    if (failed_start != NULL) {
+        slot->backoff.failed_starts++;
+        slot->backoff.was_slow = failed_start->end == OP_END_STUCK && !failed_start->has_start_error;
+        slot->backoff.was_pulling = failed_start->is_pulling;
+    }
 }
 
 void op_backoff_on_failures(const struct op_planner *planner, struct op_slot *slot, uint32_t count, bool is_by_kubelet)

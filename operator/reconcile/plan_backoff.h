@@ -14,8 +14,8 @@ void op_backoff_reset(struct op_slot *slot); /* Also forgets the failed starts a
 
 /* Follows the steps of the newest incarnation, and forgets its failures once it has worked for long enough. */
 void op_backoff_on_running(const struct op_planner *planner, struct op_slot *slot, const struct op_instance *instance);
-/* Call whenever its process ends, for any reason. */
-void op_backoff_on_stopped(struct op_slot *slot, bool is_failed_start);
+/* Call whenever its process ends, for any reason. `failed_start` is the instance if it could not start, else NULL. */
+void op_backoff_on_stopped(struct op_slot *slot, const struct op_instance *failed_start);
 /* Counts ends that are the fault of the instance or its node. `is_by_kubelet`: they also lengthen the next backoff. */
 void op_backoff_on_failures(const struct op_planner *planner, struct op_slot *slot, uint32_t count, bool is_by_kubelet);
 /* Call when a failure or a disruption ends the instance. op_backoff_on_start then returns true once. */

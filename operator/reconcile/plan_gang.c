@@ -149,6 +149,7 @@ static uint32_t join(const struct op_instance *first, uint32_t count, int64_t no
         sum.is_refused = sum.is_refused || pod->is_refused;
         sum.is_unsupported = sum.is_unsupported || pod->is_unsupported;
         sum.is_pulling = sum.is_pulling || pod->is_pulling;
+        sum.is_failing = sum.is_failing || pod->is_failing;
         sum.step = DL_MAX(sum.step, pod->step);
         sum.behind = DL_MAX(sum.behind, pod->behind);
         sum.tokens_per_second += pod->tokens_per_second;
@@ -252,8 +253,9 @@ static void withdraw(struct op_planner *planner, struct op_slot *slot)
 {
     op_planner_add(planner, OP_STOP, slot, slot->life.incarnation, OP_REASON_UNSCHEDULABLE);
     const uint64_t who[] = {slot->id, slot->life.incarnation, (uint64_t)planner->started_ns};
-    int64_t wait_ns = planner->wanted->pools[slot->life.pool].gang_pending_ns
-                      << DL_MIN(slot->gang.withdrawals, (uint32_t)WITHDRAWN_DOUBLINGS_MAX);
+    const struct op_wanted_pool *pool = &planner->wanted->pools[slot->life.pool];
+    int64_t wait_ns = pool->gang_pending_ns << DL_MIN(slot->gang.withdrawals, (uint32_t)WITHDRAWN_DOUBLINGS_MAX);
+    wait_ns = pool->scavenges ? DL_MIN(wait_ns, op_pool_longest_wait_ns(pool) * 2 / 3) : wait_ns;
     slot->gang.withdrawals++;
     slot->gang.half_since_ns = 0;
     op_slot_on_end(slot);

@@ -28,6 +28,17 @@ void op_join_forget_exits(struct op_slot *slot)
     slot->join.absent_exits = 0;
 }
 
+void op_join_forget(struct op_slot *slot)
+{
+    slot->join.absent_exits = slot->join.absent_restarts = 0;
+}
+
+bool op_join_is_overdue(const struct op_planner *planner, const struct op_slot *slot)
+{
+    return op_slot_is_staying(slot) && slot->join.absent_since_ns != 0 &&
+           planner->now_ns >= slot->join.absent_since_ns + REPORT_NS;
+}
+
 static bool is_absent(const struct op_planner *planner, const struct op_slot *slot, const struct op_instance *instance)
 {
     return instance->is_absent && !slot->join.has_joined && !op_slot_is(slot, OP_SLOT_LEAVING) &&
@@ -45,7 +56,7 @@ bool op_planner_observe_join(struct op_planner *planner, struct op_slot *slot, c
 {
     if (instance->has_joined) {
         slot->join.has_joined = true;
-        slot->join.absent_exits = slot->join.absent_restarts = 0;
+        op_join_forget(slot);
     }
     bool is_running = instance->state == OP_RUNNING && is_absent(planner, slot, instance);
     bool has_exited = is_absent_exit(planner, slot, instance);

@@ -6,6 +6,9 @@
 
 void op_join_on_start(struct op_slot *slot);
 void op_join_forget_exits(struct op_slot *slot);
+void op_join_forget(struct op_slot *slot); /* Also forgets its restarts. */
+/* Whether it has run without joining for so long that this is reported. */
+bool op_join_is_overdue(const struct op_planner *planner, const struct op_slot *slot);
 /* Takes in the slot's newest incarnation. True: it has ended, but whether it had joined is not known yet. */
 bool op_planner_observe_join(struct op_planner *planner, struct op_slot *slot, const struct op_instance *instance);
 /* Counts an end without joining. True: the learner should be given up. */

@@ -3,7 +3,8 @@
  * A node with a failed GPU stays Ready, and the scheduler favors it because it is idle, so every replacement would
  * crash there until the learner is given up. Such a node is excluded for a while. The crashes may also be the
  * trainer's own fault, so a learner that finds no other node is started again without the exclusion: a broken job
- * still uses up its budget and fails. */
+ * still uses up its budget and fails. A scavenged learner whose template is known to work keeps the exclusion, since it
+ * would stop its pool's growth on that node. */
 #include "operator/reconcile/plan_nodes.h"
 
 #include <stdio.h>
@@ -93,6 +94,14 @@ void op_placement_on_start(struct op_slot *slot)
     slot->placement = (struct op_slot_placement){.needed_new_node = slot->placement.needs_new_node};
 }
 
+/* Whether the learner is scavenged, and has a template that has trained. */
+static bool can_wait(const struct op_planner *planner, const struct op_slot *slot)
+{
+    uint32_t pool = slot->life.pool;
+    return pool != OP_POOL_NONE && planner->scavenging[pool].extra > 0 && planner->scavenging[pool].has_trained &&
+           !(slot->trial.is_updated && op_wanted_has_proven(planner->wanted, pool));
+}
+
 /* A pod that excludes a node by name fits every other node that exists, but Karpenter buys none for it. So it gets a
  * second try in the form that Karpenter serves (objects_placement.c), before the exclusion is dropped. */
 static void withdraw_if_unschedulable(struct op_planner *planner, struct op_slot *slot)
@@ -103,8 +112,8 @@ static void withdraw_if_unschedulable(struct op_planner *planner, struct op_slot
         return;
     }
     bool tries_again = current->is_unsupported && !slot->placement.needed_new_node;
-    bool is_late =
-        op_planner_is_due(planner, current->since_ns + ELSEWHERE_NS) && !op_planner_awaits_node(planner, current);
+    bool is_late = !can_wait(planner, slot) && op_planner_is_due(planner, current->since_ns + ELSEWHERE_NS) &&
+                   !op_planner_awaits_node(planner, current);
     if ((tries_again || is_late) && op_planner_withdraw(planner, slot, OP_REASON_UNSCHEDULABLE)) {
         slot->placement.needs_new_node = tries_again;
         slot->placement.takes_any_node = !tries_again;

@@ -75,7 +75,7 @@ static void count_end(struct op_planner *planner, struct op_slot *slot, const st
     int code = ended->code;
     bool is_failed_start = ended->is_rejected || end == OP_END_STUCK;
     op_slot_on_end(slot);
-    op_backoff_on_stopped(slot, is_failed_start);
+    op_backoff_on_stopped(slot, is_failed_start ? ended : NULL);
     slot->seen.last_code = end == OP_END_EXIT || end == OP_END_SIGNAL ? code : -1;
     if (end != OP_END_EXIT || code != DL_EXIT_OK) {
         op_planner_note_unfinished(planner, slot, false);
@@ -108,7 +108,7 @@ static void count_restarts(struct op_planner *planner, struct op_slot *slot, con
     }
     uint32_t more = instance->restarts - slot->seen.restarts;
     slot->seen.restarts = instance->restarts;
-    op_backoff_on_stopped(slot, false);
+    op_backoff_on_stopped(slot, NULL);
     op_planner_note_unfinished(planner, slot, false);
     bool is_script = slot->kind == OP_EVALUATOR && planner->wanted->limits.linger_ns > 0;
     if (planner->ending.is_ending && (slot->kind == OP_LEARNER || is_script)) {

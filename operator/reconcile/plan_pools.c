@@ -10,6 +10,7 @@
 #include "operator/reconcile/plan_fallback.h"
 #include "operator/reconcile/plan_gang.h"
 #include "operator/reconcile/plan_join.h"
+#include "operator/reconcile/plan_refusal.h"
 #include "operator/reconcile/plan_slot.h"
 #include "operator/reconcile/plan_trial.h"
 
@@ -27,7 +28,8 @@ void op_slot_free_if_gone(struct op_slot *slot)
     if (op_slot_is(slot, OP_SLOT_LEAVING) && !op_slot_is_up(slot)) {
         op_slot_move(slot, OP_SLOT_FREE, OP_REASON_NONE);
         op_backoff_reset(slot);
-        op_join_forget_exits(slot);
+        op_join_forget(slot);
+        op_refusal_forget(slot);
         op_trial_forget(slot);
     }
 }

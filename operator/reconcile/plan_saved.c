@@ -42,7 +42,7 @@ static const struct dl_record_field baseline_record = DL_TABLE(
 static const struct dl_record_field scavenging_record = DL_TABLE(
     DL_VALUE("extra", extra), DL_VALUE("grown", grown_ns), DL_VALUE("failures", failures),
     DL_VALUE("lastFailed", last_failed), DL_VALUE("backoffUntil", backoff_until_ns), DL_VALUE("step", step),
-    DL_VALUE("autoscaled", is_autoscaled));
+    DL_VALUE("probeGoal", probe_goal, OPTIONAL), DL_VALUE("trained", has_trained, OPTIONAL));
 #undef DL_RECORD
 
 #define DL_RECORD struct op_size_record

@@ -45,6 +45,7 @@ struct op_slot_backoff {
     int64_t next_start_ns;
     uint32_t crashes, short_lives; /* In a row. */
     uint32_t failed_starts;        /* As in op_planner_failed_starts. */
+    bool was_slow, was_pulling;    /* The last of those showed no error, and was pulling an image. */
     uint32_t failures; /* Crashes and ends by its node, each within an hour of the last, however well it ran between. */
     int64_t failed_ns;
     bool is_interrupted; /* Its next start follows a failure or a disruption. */
@@ -63,6 +64,14 @@ struct op_slot_placement {
     bool takes_any_node;  /* It found no room outside the avoided nodes, so its next start excludes none. */
     bool needs_new_node;  /* As in op_change, for its next start. */
     bool needed_new_node; /* The same for the newest incarnation. */
+};
+
+struct op_slot_refusal {          /* Zero: no quota has refused its last start. */
+    int64_t since_ns, refused_ns; /* The first and the last of its refusals in a row. */
+    uint64_t incarnation;         /* The one that was refused last. */
+    uint32_t rank;                /* The first of its pods that was refused. */
+    uint64_t usage;               /* As from op_quota_usage. */
+    bool can_fit;                 /* The quota would admit it if other pods left. */
 };
 
 struct op_slot_gang {
@@ -102,6 +111,7 @@ struct op_slot {
     struct op_slot_backoff backoff;     /* plan_backoff */
     struct op_slot_join join;           /* plan_join */
     struct op_slot_placement placement; /* plan_nodes */
+    struct op_slot_refusal refusal;     /* plan_refusal */
     struct op_slot_gang gang;           /* plan_gang */
     struct op_slot_size size;           /* plan_size */
     struct op_slot_trial trial;         /* plan_trial */
@@ -114,10 +124,12 @@ struct op_scavenging {
     int64_t grown_ns, backoff_until_ns;
     uint32_t step;     /* Learners that the last growth added; 0: it has failed, or there was none. */
     uint32_t failures; /* In a row. */
+    /* After a failed start, one learner tries at a time until so many train; 0: the pool grows freely. */
+    uint32_t probe_goal;
     bool has_grown;
     bool last_failed;
-    bool is_autoscaled; /* An autoscaler has answered one of its pods. */
-    bool has_adopted;   /* A learner that an earlier planner started has appeared, and `extra` may not cover it. */
+    bool has_trained; /* As far as is known, its template works. */
+    bool has_adopted; /* A learner that an earlier planner started has appeared, and `extra` may not cover it. */
 };
 
 struct op_fallback {
@@ -168,11 +180,20 @@ struct op_quota {
     bool is_withdrawing;  /* Some instance was still leaving at the previous call. */
 };
 
+struct op_quota_standing { /* One of these changes when a pod frees quota, whoever of the job takes it. */
+    uint64_t usage;
+    uint32_t lacking, rank; /* Regular learners that are refused, and the most pods that one of them got. */
+};
+
 struct op_yield {
     bool is_underway;  /* Pods have been withdrawn for a learner that still has no node. */
     int64_t next_ns;   /* No other one is withdrawn earlier. */
     uint32_t hopeless; /* So many learners found no room even when all had gone, */
     uint32_t failures; /* so many times in a row. */
+    /* Under a quota: what its refusals said before the last withdrawal, and a bit for the pool that lost a pod. */
+    struct op_quota_standing standing;
+    uint32_t tried;
+    uint32_t spared; /* A bit for each pool whose pods do not count towards that quota. */
 };
 
 struct op_unfinished { /* The first script whose work after training was cut short. */

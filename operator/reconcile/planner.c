@@ -16,6 +16,7 @@
 #include "operator/reconcile/plan_observe.h"
 #include "operator/reconcile/plan_pools.h"
 #include "operator/reconcile/plan_quota.h"
+#include "operator/reconcile/plan_refusal.h"
 #include "operator/reconcile/plan_report.h"
 #include "operator/reconcile/plan_rollout.h"
 #include "operator/reconcile/plan_scavenge.h"
@@ -99,6 +100,7 @@ static void fresh_chances(struct op_planner *planner)
     op_planner_visit_slots(planner, fresh_chance);
     op_planner_forgive_nodes(planner);
     op_rollout_on_edit(planner);
+    op_scavenge_on_edit(planner);
     if (planner->wanted->rooms == NULL) { /* An edited template may fit; a local run's program stays the same. */
         op_planner_forget_sizes(planner);
     }
@@ -179,6 +181,7 @@ static void run(struct op_planner *planner)
     bool may_start = wanted->endpoints_known && !wanted->needs_quota && !wanted->withdraws_all;
     planner->plan->syncers_wanted = wanted->stops_syncers ? 0 : wanted->shards;
     op_planner_forget_upload(planner);
+    op_planner_follow_refusals(planner);
     op_planner_heal(planner);
     op_planner_fall_back(planner);
     if (planner->capacity_changes != wanted->capacity_changes) {

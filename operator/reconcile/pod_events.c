@@ -92,6 +92,38 @@ static bool add_kubelets(struct op_pod_events *events, const cJSON *event, int64
     return begins_pull || ends_pull || is_warning;
 }
 
+/* Kubernetes' controllers name their failures so. */
+static bool is_failure(const char *reason)
+{
+    return strncmp(reason, "Failed", strlen("Failed")) == 0;
+}
+
+/* Schedulers say the same in the pod's status. */
+static bool add_others(struct op_pod_events *events, const cJSON *event, int64_t at_ns)
+{
+    const char *reason = dl_json_text(event, "reason", "");
+    if (strcmp(reason, "SuccessfulAttachVolume") == 0) {
+        /* Both events quote the volume's name. A volume that is attached may not be the one that has failed. */
+        const char *volume = strchr(dl_json_text(event, "message", ""), '"');
+        char quoted[OP_POD_MESSAGE_MAX];
+        snprintf(quoted, sizeof quoted, "\"%.*s\"", volume != NULL ? (int)strcspn(volume + 1, "\"") : 0,
+                 volume != NULL ? volume + 1 : "");
+        bool is_same = strstr(events->other, quoted) != NULL;
+        events->attached_ns = is_same ? DL_MAX(events->attached_ns, at_ns) : events->attached_ns;
+        return is_same;
+    }
+    if (!dl_json_is(event, "type", "Warning") || strcmp(reason, "FailedScheduling") == 0 ||
+        strcmp(reason, "Unschedulable") == 0) {
+        return false;
+    }
+    if (is_failure(reason) == is_failure(events->other_reason) ? at_ns >= events->other_ns : is_failure(reason)) {
+        events->other_ns = at_ns;
+        snprintf(events->other_reason, sizeof events->other_reason, "%s", reason);
+        snprintf(events->other, sizeof events->other, "%s", dl_json_text(event, "message", ""));
+    }
+    return true;
+}
+
 bool op_pod_events_add(struct op_pod_events *events, const cJSON *event)
 {
     const char *message = dl_json_text(event, "message", "");
@@ -104,7 +136,18 @@ bool op_pod_events_add(struct op_pod_events *events, const cJSON *event)
         add_refusal(events, at_ns, message);
         return true;
     }
-    return is_from(event, "kubelet") && add_kubelets(events, event, at_ns);
+    return is_from(event, "kubelet") ? add_kubelets(events, event, at_ns) : add_others(events, event, at_ns);
+}
+
+/* The kubelet turns to images only once all volumes are mounted. */
+bool op_pod_events_has_other(const struct op_pod_events *events)
+{
+    return events->other_ns > DL_MAX(events->pulling_ns, events->pulled_ns) && events->other_ns > events->attached_ns;
+}
+
+bool op_pod_events_has_other_failure(const struct op_pod_events *events)
+{
+    return op_pod_events_has_other(events) && is_failure(events->other_reason);
 }
 
 int64_t op_pod_events_node_due_ns(const struct op_pod_events *events)

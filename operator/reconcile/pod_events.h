@@ -1,4 +1,4 @@
-/* op_pod_events: what node autoscalers and the kubelet report about a pod that does not run yet.
+/* op_pod_events: what node autoscalers, the kubelet and other controllers report about a pod that does not run yet.
  *
  * A pod's status looks the same whether its node is booting or will never come, and whether its image is being pulled
  * or its volume is missing. Only Kubernetes events tell these apart:
@@ -27,6 +27,10 @@ struct op_pod_events {                    /* Zero: nothing was reported. */
     uint64_t pulling_container, pulled_container; /* Digests, since times have whole seconds. */
     int64_t warning_ns;                           /* The kubelet's last warning. */
     char warning_reason[OP_POD_REASON_MAX], warning[OP_POD_MESSAGE_MAX];
+    /* Another controller's last warning, such as FailedAttachVolume. It may be sent only once. */
+    int64_t other_ns;
+    char other_reason[OP_POD_REASON_MAX], other[OP_POD_MESSAGE_MAX];
+    int64_t attached_ns; /* When the volume that this warning names was attached after all. */
 };
 
 /* Takes in a core/v1 Event about the pod. False: it is of no interest. */
@@ -37,6 +41,10 @@ int64_t op_pod_events_node_due_ns(const struct op_pod_events *events);
 /* Whether an autoscaler's last word was that it adds no node. */
 bool op_pod_events_is_refused(const struct op_pod_events *events);
 bool op_pod_events_is_pulling(const struct op_pod_events *events);
+/* Whether another controller's warning stands: nothing has made progress since. */
+bool op_pod_events_has_other(const struct op_pod_events *events);
+/* Whether that is a failure, as opposed to a remark such as that of a policy engine. */
+bool op_pod_events_has_other_failure(const struct op_pod_events *events);
 /* Whether the pod's node is on its way, or its image is being pulled. */
 bool op_pod_is_coming(const struct op_pod *pod, const struct op_pod_events *events, int64_t now_ns);
 

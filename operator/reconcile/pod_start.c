@@ -28,9 +28,21 @@ static bool has_warning(const struct op_pod *pod, const struct op_pod_events *ev
            strcmp(events->warning_reason, "VolumePermissionChangeInProgress") != 0;
 }
 
+/* What failed before the pod had a node was put right, or it would have none. */
+static bool has_other(const struct op_pod *pod, const struct op_pod_events *events)
+{
+    return op_pod_events_has_other(events) && events->other_ns >= pod->placed_ns && !pod->runs_init && !pod->has_ended;
+}
+
+static bool has_other_failure(const struct op_pod *pod, const struct op_pod_events *events)
+{
+    return has_other(pod, events) && op_pod_events_has_other_failure(events);
+}
+
 bool op_pod_start_is_failing(const struct op_pod *pod, const struct op_pod_events *events, int64_t now_ns)
 {
-    return !op_pod_events_is_pulling(events) && (waits_with_error(pod) || has_warning(pod, events, now_ns));
+    return !op_pod_events_is_pulling(events) &&
+           (waits_with_error(pod) || has_warning(pod, events, now_ns) || has_other_failure(pod, events));
 }
 
 bool op_pod_is_overdue(const struct op_pod *pod, int64_t now_ns)
@@ -70,6 +82,8 @@ int64_t op_pod_start_judge(struct op_pod_start *start, const struct op_pod *pod,
         start->failing_since_ns = 0;
         return INT64_MAX;
     }
+    /* A pod keeps its waiting reason during another attempt to pull. */
+    instance->is_failing = waits_with_error(pod) || op_pod_start_is_failing(pod, events, now_ns);
     int64_t until_ns = due_ns(start, pod, events, failed_starts, now_ns);
     start->is_stuck = start->is_stuck || now_ns >= until_ns;
     if (!start->is_stuck) {
@@ -98,6 +112,9 @@ void op_pod_start_explain(const struct op_pod *pod, const struct op_pod_events *
         reason = pod->waiting;
     } else if (op_pod_events_is_pulling(events)) {
         reason = "an image is being pulled";
+    } else if (has_other_failure(pod, events) || (!has_warning(pod, events, now_ns) && has_other(pod, events))) {
+        reason = events->other_reason; /* For such a volume, the kubelet reports only a timeout. */
+        detail = events->other;
     } else if (has_warning(pod, events, now_ns)) {
         reason = events->warning_reason;
         detail = events->warning;

@@ -4,7 +4,7 @@
  *
  *     State                        How it shows                                        Limit
  *     Image, config, hook, create  A waiting reason such as ErrImagePull               10 minutes
- *     Sandbox, volume, device      Only warning events such as FailedCreatePodSandBox  10 minutes
+ *     Sandbox, volume, device      Only warning events such as FailedAttachVolume      10 minutes
  *     Slow pull, init container,   ContainerCreating, PodInitializing, or no status    An hour
  *       hook or kubelet
  *     Cannot be killed             A deletion that is overdue                          5 minutes
@@ -29,13 +29,13 @@ struct op_pod_start {         /* Zero: nothing has been observed. */
 int64_t op_pod_start_judge(struct op_pod_start *start, const struct op_pod *pod, const struct op_pod_events *events,
                            uint32_t failed_starts, int64_t now_ns, struct op_instance *instance);
 
-/* Whether the kubelet reports an error, as opposed to progress or nothing. */
+/* Whether the kubelet or another controller reports an error, as opposed to progress or nothing. */
 bool op_pod_start_is_failing(const struct op_pod *pod, const struct op_pod_events *events, int64_t now_ns);
 
 /* Whether the pod should be gone by now. */
 bool op_pod_is_overdue(const struct op_pod *pod, int64_t now_ns);
 
-/* Writes the pod's name, its node, and the kubelet's reason why it does not run. */
+/* Writes the pod's name, its node, and the reported reason why it does not run. */
 void op_pod_start_explain(const struct op_pod *pod, const struct op_pod_events *events, const char *name,
                           int64_t now_ns, char *out, size_t size);
 

@@ -208,7 +208,7 @@ static int weight_of(const char *reason)
     return 0;
 }
 
-static bool is_of_volume(const struct op_pod *pod)
+bool op_pod_waits_for_volume(const struct op_pod *pod)
 {
     return pod->is_far_from_volume || strstr(pod->message, "PersistentVolumeClaim") != NULL ||
            strstr(pod->message, "persistentvolumeclaim") != NULL ||
@@ -224,11 +224,23 @@ static void find_unplaced(const struct op_pod *pod, const struct op_pod_events *
                                  ? " (mark a storage class as the default, or create the job with a "
                                    "syncer.storage.storageClassName that exists)"
                                  : "";
-        op_problem_set(found, is_of_volume(pod) ? "VolumePending" : "Unschedulable", "pod %s: %s%s%s%s", name,
-                       pod->message, advice, is_refused ? " The autoscaler says: " : "",
-                       is_refused ? events->refusal : "");
-    } else if (!pod->is_unschedulable && !pod->is_gated && pod->node[0] == 0 && pod->waiting[0] == 0 &&
-               pod->created_ns != 0 && now_ns - pod->created_ns >= IGNORED_NS) {
+        bool has_cause = op_pod_events_has_other_failure(events); /* Such as a claim that cannot be created. */
+        op_problem_set(found, op_pod_waits_for_volume(pod) ? "VolumePending" : "Unschedulable", "pod %s: %s%s%s%s",
+                       name, pod->message, advice,
+                       has_cause    ? " The cause: "
+                       : is_refused ? " The autoscaler says: "
+                                    : "",
+                       has_cause    ? events->other
+                       : is_refused ? events->refusal
+                                    : "");
+        return;
+    }
+    if (pod->is_unschedulable || pod->is_gated || pod->node[0] != 0 || pod->waiting[0] != 0 || pod->created_ns == 0) {
+        return;
+    }
+    if (op_pod_events_has_other_failure(events) && now_ns - pod->created_ns >= STARTING_NS) {
+        op_problem_set(found, "Unschedulable", "pod %s: %s: %s", name, events->other_reason, events->other);
+    } else if (now_ns - pod->created_ns >= IGNORED_NS) {
         op_problem_set(found, "Unschedulable", "pod %s: no scheduler has placed or refused it (check schedulerName)",
                        name);
     }
@@ -293,11 +305,11 @@ int64_t op_syncer_expected_from_ns(const struct op_pod *pod, const struct op_pod
     }
     if (pod->node[0] == 0) {
         /* Cluster Autoscaler says nothing about a pod that fits a node which is booting already. */
-        bool may_fit = is_booting && !is_of_volume(pod) && !op_pod_events_is_refused(events);
+        bool may_fit = is_booting && !op_pod_waits_for_volume(pod) && !op_pod_events_is_refused(events);
         return may_fit || now_ns < op_pod_events_node_due_ns(events) ? now_ns : INT64_MAX;
     }
-    bool has_failed =
-        pod->has_ended || (events->warning_ns > events->pulling_ns && events->warning_ns > events->pulled_ns);
+    bool has_failed = pod->has_ended || op_pod_events_has_other_failure(events) ||
+                      (events->warning_ns > events->pulling_ns && events->warning_ns > events->pulled_ns);
     for (size_t i = 0; i < DL_COUNT_OF(waits); i++) {
         has_failed = has_failed || strcmp(pod->waiting, waits[i].waiting) == 0;
     }

@@ -10,6 +10,9 @@ tests:
   - {series: 'diloco_quorum_have{namespace="team",pod="ended-syncer-0",diloco_job="ended"}', values: '0x30'}
   - {series: 'diloco_quorum_need{namespace="team",pod="ended-syncer-0",diloco_job="ended"}', values: '2x30'}
   - {series: 'diloco_phase{namespace="team",pod="ended-syncer-0",diloco_job="ended",phase="Ended"}', values: '1x30'}
+  - {series: 'diloco_quorum_have{namespace="other",pod="a-syncer-0",diloco_job="a"}', values: '0x30'}
+  - {series: 'diloco_quorum_need{namespace="other",pod="a-syncer-0",diloco_job="a"}', values: '1x30'}
+  - {series: 'diloco_job_waiting{namespace="team",job_namespace="other",diloco_job="a",reason="WaitingForCapacity"}', values: '1x30'}
   alert_rule_test:
   - {eval_time: 10m, alertname: DilocoJobBelowQuorum, exp_alerts: []}
   - eval_time: 20m

@@ -41,11 +41,12 @@ def scavenging(namespace):
     check(len(namespace.running("gather")) == 1, "more learners than there is room for")
     kube.set_capacity(NODES[0], 2)
     wait("grown by two", 90, lambda: len(namespace.running("gather")) == 3)
-    # It stops asking: what does not find a place is taken back, and no new one is made while nothing changes.
+    # What does not find a place is taken back, and then one learner at a time asks again.
     wait("no learner waits for room", 60, count(namespace, "gather", 3))
-    asked = highest_learner(namespace)
     wait("rounds with three learners", 60, lambda: connected(namespace) == 3)
-    check(highest_learner(namespace) <= asked + 1, "it keeps asking for room that is not there")
+    asking = wait("it asks again", 30, lambda: set(namespace.learners("gather")) - set(namespace.running("gather")))
+    check(len(asking) == 1, f"learners {asking} ask for room that is not there")
+    wait("the status says what it waits for", 30, lambda: RESOURCE in namespace.job("gather")["status"]["learners"]["pools"][1].get("message", ""))
     grown = {key: uid(pod) for key, pod in namespace.running("gather").items()}
     # One slot less: the node's owner takes a pod away. It goes on with what is left, and the others do not notice.
     kube.set_capacity(NODES[0], 1)
@@ -59,11 +60,6 @@ def scavenging(namespace):
     check(uid(namespace.learners("gather")[0]) == steady, "the steady learner was replaced")
     namespace.kubectl("delete", "ddj", "gather", "--timeout=60s")
     kube.set_capacity(NODES[0], None)
-
-
-def highest_learner(namespace):
-    """The newest incarnation of the newest learner: grows with every pod that is made."""
-    return max(int(pod["metadata"]["labels"]["diloco.dev/incarnation"]) for pod in namespace.learners("gather").values())
 
 
 def connected(namespace):

@@ -67,18 +67,19 @@ MAY = {
 # Folder -> its modules from the bottom up. A module may include only those before it. syncer/README.md explains them.
 ORDER = {
     "operator/reconcile": [
+        "quantity", "admission",
         "size", "evidence", "plan", "plan_state", "plan_slot", "plan_changes", "plan_ending", "plan_backoff",
         "plan_keeping", "plan_size", "plan_nodes", "plan_join", "plan_gang", "plan_supply", "plan_fallback", "plan_trial",
-        "plan_pools", "plan_scavenge", "plan_yield", "plan_quota",
+        "plan_refusal", "plan_health", "plan_pools", "plan_scavenge", "plan_yield", "plan_quota",
         "plan_rollout", "plan_observe", "plan_shutdown", "plan_report", "plan_saved", "planner",
-        "quantity", "admission", "agent", "poll", "labels", "claim", "outage", "replicas", "end_reasons", "pod",
+        "agent", "poll", "labels", "claim", "outage", "replicas", "end_reasons", "pod",
         "pod_events", "pod_start", "storage_problem", "export", "syncer_set", "outcome", "conditions",
         "problem", "crossing", "record", "guest", "failover",
     ],
     "operator/controller": [
         "options", "context", "job", "request", "life", "cache", "turn",
         "shape", "sizing", "proven", "token", "progress", "deletion", "resize", "owned", "setup", "expose", "admission",
-        "workers", "agents", "spares", "start", "assign", "ends", "pods", "syncers", "export",
+        "workers", "waits", "agents", "spares", "start", "assign", "ends", "pods", "syncers", "export",
         "saved", "status", "zones", "unchanged", "intake", "reconcile", "controller",
     ],
     "cli/supervisor": [

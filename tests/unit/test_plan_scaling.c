@@ -182,6 +182,25 @@ static void test_scavenging_grows_takes_back_and_backs_off(void)
     world_release(&w);
 }
 
+static void test_a_long_back_off_of_an_earlier_release_is_cut_short(void)
+{
+    struct world w;
+    world_init(&w, 1, 1, 8);
+    w.wanted.pools[0] = (struct op_wanted_pool){
+        .name = "spot", .replicas = 1, .scavenges = true, .scavenge_max = 4, .cooldown_ns = 60 * S};
+    planner_restart(&w.planner, &w.wanted,
+                    "{\"scavenging\":{\"spot\":{\"extra\":1,\"grown\":900000000000,\"failures\":9,\"lastFailed\":true,"
+                    "\"backoffUntil\":4800000000000,\"step\":0,\"autoscaled\":false}}}");
+    world_step(&w);
+    w.now += 119 * S;
+    world_step(&w);
+    CU_ASSERT_EQUAL(world_alive(&w, OP_LEARNER), 2);
+    w.now += S;
+    world_step(&w);
+    CU_ASSERT_EQUAL(world_alive(&w, OP_LEARNER), 3);
+    world_release(&w);
+}
+
 static void test_scavenging_stays_below_the_maxima(void)
 {
     struct world w;
@@ -220,5 +239,7 @@ UNIT_MAIN("plan_scaling", {"victims of a scale-down", test_victims_of_a_scale_do
           {"ids stay and are reused", test_ids_stay_and_are_reused},
           {"pools share ids and the maximum", test_pools_share_ids_and_the_maximum},
           {"scavenging", test_scavenging_grows_takes_back_and_backs_off},
+          {"a long back-off of an earlier release is cut short",
+           test_a_long_back_off_of_an_earlier_release_is_cut_short},
           {"scavenging below the maxima", test_scavenging_stays_below_the_maxima},
           {"pools are counted apart", test_pools_are_counted_apart})

@@ -89,6 +89,67 @@ static void test_each_stuck_state_is_named_and_limited(void)
     }
 }
 
+static void add_event(struct op_pod_events *events, const char *from, const char *reason, const char *message,
+                      int second)
+{
+    char text[512];
+    bool is_normal = strcmp(reason, "Pulling") == 0 || strcmp(reason, "SuccessfulAttachVolume") == 0;
+    snprintf(text, sizeof text,
+             "{\"source\":{\"component\":\"%s\"},\"type\":\"%s\",\"reason\":\"%s\",\"message\":\"for volume "
+             "\\\"%s\\\"\",\"lastTimestamp\":\"2026-01-01T%s:%02dZ\"}",
+             from, is_normal ? "Normal" : "Warning", reason, message, second < 0 ? "00:59" : "01:00", abs(second));
+    cJSON *event = cJSON_Parse(text);
+    (void)op_pod_events_add(events, event);
+    cJSON_Delete(event);
+}
+
+static void test_a_cause_is_named_whoever_reports_it(void)
+{
+    static const struct {
+        const char *first; /* The reason of a warning about the volume "data", */
+        int second;        /* so long after the pod got its node. */
+        const char *from, *next, *volume, *words;
+        bool is_failing;
+    } cases[] = {
+        {"FailedAttachVolume", 0, "", "", "", "FailedAttachVolume: for volume \"data\"", true},
+        {"FailedAttachVolume", 1, "kubelet", "FailedMount", "data", "FailedAttachVolume", true},
+        {"FailedAttachVolume", 1, "policies", "PolicyViolation", "", "FailedAttachVolume", true},
+        {"FailedAttachVolume", 1, "attachdetach", "SuccessfulAttachVolume", "data-2", "FailedAttachVolume", true},
+        {"FailedAttachVolume", 1, "attachdetach", "SuccessfulAttachVolume", "data", "no error", false},
+        {"FailedAttachVolume", 1, "kubelet", "Pulling", "", "being pulled", false},
+        {"FailedMount", 1, "kubelet", "Pulling", "", "being pulled", false},
+        {"FailedPrepareDevice", 1, "", "", "", "FailedPrepareDevice", true},
+        {"PolicyViolation", 1, "", "", "", "PolicyViolation", false},
+        {"FailedScheduling", 0, "", "", "", "no error", false},
+        {"FailedBinding", -1, "", "", "", "no error", false},
+    };
+    for (size_t i = 0; i < DL_COUNT_OF(cases); i++) {
+        char text[OP_CONDITION_MESSAGE_MAX];
+        struct op_pod pod = pod_of("", "Pending", WAITING("ContainerCreating"));
+        struct op_pod_events events = {0};
+        struct op_instance instance;
+        add_event(&events, strcmp(cases[i].first, "FailedMount") == 0 ? "kubelet" : "a-controller", cases[i].first,
+                  "data", cases[i].second);
+        if (cases[i].next[0] != 0) {
+            add_event(&events, cases[i].from, cases[i].next, cases[i].volume, 30);
+        }
+        for (int64_t now_ns = pod.placed_ns + 60 * S; now_ns < pod.placed_ns + 600 * S; now_ns += 500 * S) {
+            op_pod_instance(&pod, &(struct op_pod_context){0}, &instance);
+            op_pod_start_judge(&(struct op_pod_start){0}, &pod, &events, 0, now_ns, &instance);
+            op_pod_start_explain(&pod, &events, "p", now_ns, text, sizeof text);
+            CU_ASSERT(instance.is_failing == cases[i].is_failing && strstr(text, cases[i].words) != NULL);
+        }
+    }
+    for (int is_unschedulable = 0; is_unschedulable < 2; is_unschedulable++) {
+        struct op_pod pod = {.kind = OP_LEARNER, .created_ns = S, .is_unschedulable = is_unschedulable};
+        struct op_pod_events events = {0};
+        struct op_problem problem = {.reason = ""};
+        add_event(&events, "resource_claim", "FailedResourceClaimCreation", "gpus", 1);
+        op_problem_of_pod(&pod, &events, "p", false, 61 * S, &problem);
+        CU_ASSERT(strcmp(problem.reason, "Unschedulable") == 0 && strstr(problem.message, "\"gpus\"") != NULL);
+    }
+}
+
 static void test_a_pod_that_cannot_be_killed_is_lost(void)
 {
     struct op_pod pod = pod_of("'deletionTimestamp':'" PLACED "',", "Running",
@@ -187,6 +248,7 @@ static void test_a_stuck_learner_tries_other_nodes_and_is_never_given_up(void)
 }
 
 UNIT_MAIN("pod_start", {"each stuck state is named and limited", test_each_stuck_state_is_named_and_limited},
+          {"a cause is named, whoever reports it", test_a_cause_is_named_whoever_reports_it},
           {"a pod that cannot be killed is lost", test_a_pod_that_cannot_be_killed_is_lost},
           {"a node that ends a pod before its first step has rejected it",
            test_a_node_that_ends_a_pod_before_its_first_step_has_rejected_it},

@@ -1270,7 +1270,7 @@ spec:
                         pods: {type: integer, format: int64, description: Pods of the running learners.}
                         shrunk: {type: integer, format: int64, description: Running below podsPerLearner.}
                         fallback: {type: integer, format: int64, description: Replicas in the fallback pool.}
-                        message: {type: string, description: Why they are there.}
+                        message: {type: string, description: Why the pool lacks nodes.}
                       required: [name]
                   outdated: {type: integer, format: int64, description: Learners that an edit has yet to replace.}
                   restarts: {type: integer, format: int64, description: Restarts after failures and disruptions.}

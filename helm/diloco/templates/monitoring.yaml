@@ -69,7 +69,9 @@ spec:
       annotations:
         summary: {{ "Job {{ $labels.job_namespace }}/{{ $labels.diloco_job }} is Degraded; kubectl describe ddj says why. Needs metrics.serviceMonitor." | quote }}
     - alert: DilocoJobBelowQuorum
-      expr: (diloco_quorum_have < diloco_quorum_need) unless on(namespace, pod) (diloco_phase{phase=~"Ended|Finishing"} == 1)
+      expr: >-
+        (diloco_quorum_have < diloco_quorum_need) unless on(namespace, pod) (diloco_phase{phase=~"Ended|Finishing"} == 1)
+        unless on(namespace, diloco_job) label_replace(diloco_job_waiting, "namespace", "$1", "job_namespace", "(.*)")
       for: 15m
       labels: {severity: warning}
       annotations:

@@ -1,0 +1,68 @@
+/* Records which learners a ResourceQuota refuses. Their pods never reach the scheduler, so nothing is preempted for
+ * them, and no pod shows that they wait. plan_yield.c and plan_scavenge.c treat a refusal as a lack of room. */
+#include "operator/reconcile/plan_refusal.h"
+
+#include "common/mem.h"
+#include "operator/reconcile/admission.h"
+#include "operator/reconcile/plan_backoff.h"
+#include "operator/reconcile/plan_slot.h"
+
+#define RETRY_NS INT64_C(5000000000) /* While other pods are being withdrawn for it. */
+
+void op_plan_on_quota_refusal(struct op_planner *planner, const struct op_change *start, uint32_t rank,
+                              const char *message, int64_t now_ns)
+{
+    struct op_slot *slot = op_planner_slot(planner, start->kind, start->id);
+    if (start->kind != OP_LEARNER || slot == NULL || !op_slot_is(slot, OP_SLOT_WANTED) ||
+        slot->life.incarnation != start->incarnation) {
+        return;
+    }
+    if (slot->refusal.incarnation != start->incarnation || rank < slot->refusal.rank) {
+        slot->refusal =
+            (struct op_slot_refusal){.since_ns = op_slot_is_over_quota(slot) ? slot->refusal.since_ns : now_ns,
+                                     .refused_ns = now_ns,
+                                     .incarnation = start->incarnation,
+                                     .rank = rank,
+                                     .usage = op_quota_usage(message),
+                                     .can_fit = op_quota_can_fit(message)};
+    }
+}
+
+bool op_planner_is_over_quota(const struct op_planner *planner)
+{
+    bool is = false;
+    for (uint32_t i = 0; i < planner->learner_count; i++) {
+        is = is || op_slot_is_over_quota(&planner->learners[i]);
+    }
+    return is;
+}
+
+void op_refusal_forget(struct op_slot *slot)
+{
+    slot->refusal = (struct op_slot_refusal){0};
+}
+
+/* Whether a later start has got all its pods, or has failed for another reason. */
+static bool is_outdated(const struct op_slot *slot)
+{
+    return slot->life.incarnation > slot->refusal.incarnation && (slot->gang.is_whole || op_slot_is_closed(slot));
+}
+
+void op_planner_follow_refusals(struct op_planner *planner)
+{
+    for (uint32_t i = 0; i < planner->learner_count; i++) {
+        struct op_slot *slot = &planner->learners[i];
+        if (!op_slot_is_over_quota(slot)) {
+            continue;
+        }
+        if (!op_slot_is(slot, OP_SLOT_WANTED) || slot->life.pool == OP_POOL_NONE || is_outdated(slot)) {
+            op_refusal_forget(slot);
+            continue;
+        }
+        const struct op_wanted_pool *pool = &planner->wanted->pools[slot->life.pool];
+        int64_t wait_ns = pool->scavenges ? op_pool_longest_wait_ns(pool) : planner->wanted->limits.backoff_max_ns;
+        wait_ns = planner->yield.is_underway ? DL_MIN(wait_ns, RETRY_NS) : wait_ns;
+        op_backoff_until(slot, DL_MIN(slot->backoff.next_start_ns, slot->refusal.refused_ns + wait_ns));
+        planner->plan->pools[slot->life.pool].is_over_quota = true;
+    }
+}

@@ -1,0 +1,15 @@
+/* Follows the learners that a ResourceQuota refuses. */
+#ifndef OP_RECONCILE_PLAN_REFUSAL_H
+#define OP_RECONCILE_PLAN_REFUSAL_H
+
+#include "operator/reconcile/plan_state.h"
+
+static inline bool op_slot_is_over_quota(const struct op_slot *slot)
+{
+    return slot->refusal.since_ns != 0;
+}
+void op_refusal_forget(struct op_slot *slot);
+/* Forgets the refusals that no longer hold, and times the next attempt after the others. */
+void op_planner_follow_refusals(struct op_planner *planner);
+
+#endif
