@@ -31,6 +31,7 @@ struct op_pending {
     char pool[DL_SPEC_NAME_MAX];
     const char *version;       /* Tried for a PodGroup. */
     uint32_t rank;             /* The created pod's place among those of its learner. */
+    bool has_group;            /* As in op_pod_id. */
     uint32_t known_violations; /* Those of a LimitRange that the pod was rendered with. */
     uint32_t shard;
     uint32_t saved_objects;  /* The result of op_owned_to_save for the status that is being written. */

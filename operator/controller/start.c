@@ -16,7 +16,8 @@
 #include "operator/controller/waits.h"
 #include "operator/controller/workers.h"
 
-static void go_on(struct op_controller *c, struct op_job *job, const struct op_change *change, const char *version);
+static void go_on(struct op_controller *c, struct op_job *job, const struct op_change *change, const char *version,
+                  bool has_group);
 
 static const char *group_version(const struct op_controller *c, enum dl_gang_scheduler scheduler)
 {
@@ -76,12 +77,21 @@ static void after_group(struct op_controller *c, struct op_job *job, const struc
     }
     if (result->rc == DL_OK || result->rc == DL_EEXISTS) {
         c->group_versions[scheduler] = action->version;
-        go_on(c, job, change, NULL);
+        go_on(c, job, change, NULL, true);
         return;
     }
     const char *older = older_version(&op_group_kinds[scheduler], action->version);
     if (result->rc == DL_ENOTFOUND && older != NULL) {
-        go_on(c, job, change, older);
+        go_on(c, job, change, older, false);
+        return;
+    }
+    if (change->size <= 1 && (result->rc == DL_EDENIED || result->rc == DL_ENOTFOUND)) { /* It can run without one. */
+        op_job_event(c, job, true, "PodGroupShared", "Start",
+                     "learners of one pod share one PodGroup, with the queue and priority of the first, because the "
+                     "operator cannot create theirs (install Volcano, and set gangSchedulers: [volcano] in the "
+                     "chart): %s",
+                     op_request_text(result));
+        go_on(c, job, change, NULL, false);
         return;
     }
     if (result->rc == DL_ENOTFOUND) {
@@ -107,7 +117,7 @@ static void after_first_pod(struct op_controller *c, struct op_job *job, const s
     cJSON *pod = scheduler != DL_GANG_NONE ? cJSON_ParseWithLength(result->body, result->size) : NULL;
     const cJSON *metadata = cJSON_GetObjectItemCaseSensitive(pod, "metadata");
     const char *uid = dl_json_text(metadata, "uid", "");
-    if (op_group_kinds[scheduler].group != NULL && change->size > 1 && uid[0] != 0) {
+    if (action->has_group && op_group_kinds[scheduler].group != NULL && uid[0] != 0) {
         hand_over_group(c, job, change, action->name, uid);
     }
     const cJSON *labels = cJSON_GetObjectItemCaseSensitive(metadata, "labels");
@@ -176,6 +186,11 @@ static void after_start(struct op_controller *c, struct op_job *job, const struc
         /* Nobody knows whether the pod was created: the watch will tell, or it is asked for again after a while. */
         return;
     }
+    /* A group without pods would hold its queue's quota. The operator may not delete it, so it gets an owner that does
+     * not exist, and the garbage collector does. */
+    if (action->has_group && action->rank == 0 && op_group_kinds[op_proven_scheduler(job, change)].group != NULL) {
+        hand_over_group(c, job, change, action->name, action->name);
+    }
     if (action->generation == job->generation && !op_workers_learn(job, action, result)) {
         note_refusal(job, action, result);
     }
@@ -231,6 +246,7 @@ bool op_start_pod(struct turn *t, const struct op_change *change, const struct o
                (struct op_pending){.done = after_start,
                                    .change = *change,
                                    .rank = pod->rank,
+                                   .has_group = pod->has_group,
                                    .known_violations = t->job->workers->violations});
     return true;
 }
@@ -245,9 +261,10 @@ struct op_pod_id op_start_first_pod(const struct op_change *change)
     };
 }
 
-static void start_pods(struct turn *t, const struct op_change *change)
+static void start_pods(struct turn *t, const struct op_change *change, bool has_group)
 {
     struct op_pod_id pod = op_start_first_pod(change);
+    pod.has_group = has_group;
     for (; pod.rank < pod.pods && op_start_pod(t, change, &pod, NULL); pod.rank++) {
     }
 }
@@ -258,13 +275,15 @@ static void start_group(struct turn *t, const struct op_change *change, const ch
     DL_AUTO_FREE char *text = NULL;
     struct op_pod_id pod = op_start_first_pod(change);
     if (!op_sizing_parse(t)) {
-        start_pods(t, change); /* It says what is wrong with the spec. */
+        start_pods(t, change, false); /* It says what is wrong with the spec. */
         return;
     }
     struct dl_spec room;
     struct op_render render = {
         .spec = op_proven_spec(t, change, &room), .job_uid = t->job->uid, .options = &t->c->options.render};
-    if (op_render_group(&render, &pod, change->pool, version, &text, &err) == DL_OK) {
+    if (pod.pods == 1 && !op_pool_groups_single_pods(&render.spec->learners.pools[change->pool])) {
+        start_pods(t, change, false);
+    } else if (op_render_group(&render, &pod, change->pool, version, &text, &err) == DL_OK) {
         char name[OP_CHILD_NAME_MAX];
         op_group_name(t->job->name, change->id, change->incarnation, name);
         struct op_resource resource =
@@ -281,7 +300,8 @@ static void start_group(struct turn *t, const struct op_change *change, const ch
 
 bool op_start_needs_group(const struct turn *t, const struct op_change *change)
 {
-    return op_start_first_pod(change).pods > 1 && op_group_kinds[op_proven_scheduler(t->job, change)].group != NULL;
+    enum dl_gang_scheduler scheduler = change->kind == OP_LEARNER ? op_proven_scheduler(t->job, change) : DL_GANG_NONE;
+    return change->size > 1 ? op_group_kinds[scheduler].group != NULL : scheduler == DL_GANG_VOLCANO;
 }
 
 void op_start(struct turn *t, const struct op_change *change)
@@ -289,18 +309,19 @@ void op_start(struct turn *t, const struct op_change *change)
     if (op_start_needs_group(t, change)) {
         start_group(t, change, group_version(t->c, op_proven_scheduler(t->job, change)));
     } else {
-        start_pods(t, change);
+        start_pods(t, change, false);
     }
 }
 
 /* Goes on with the start of a learner: creates its PodGroup in this version, or its pods where `version` is NULL. */
-static void go_on(struct op_controller *c, struct op_job *job, const struct op_change *change, const char *version)
+static void go_on(struct op_controller *c, struct op_job *job, const struct op_change *change, const char *version,
+                  bool has_group)
 {
     struct turn t = {.c = c, .job = job, .wall_ns = dl_wall_ns()};
     if (version != NULL) {
         start_group(&t, change, version);
     } else {
-        start_pods(&t, change);
+        start_pods(&t, change, has_group);
     }
     dl_spec_free(t.spec);
 }

@@ -92,6 +92,7 @@ struct op_pod_id { /* What tells the pods of a job apart. */
     uint64_t incarnation;
     uint32_t rank, pods; /* The pod's place among those of its learner, and their number; 0 and 1 mean the same. */
     bool is_spare;       /* A placeholder for a pod that the learner lacks; `rank` tells its spares apart. */
+    bool has_group;      /* A PodGroup was created for its learner. */
 };
 
 /* "<job>-learner-<id>-<incarnation>", with "-<rank>" where a learner has several pods; "<job>-evaluator-<incarnation>",

@@ -132,6 +132,8 @@ struct op_group_kind {
     const char *versions[OP_GROUP_VERSIONS_MAX]; /* Newest first; clusters have one of them. NULL: no more. */
 };
 extern const struct op_group_kind op_group_kinds[DL_GANG_SCHEDULER_COUNT];
+/* Whether a learner of this pool needs a PodGroup even if it has only one pod. */
+bool op_pool_groups_single_pods(const struct dl_pool_spec *pool);
 
 /* Renders the PodGroup of a learner's incarnation, for schedulers that need one. `version` is one of op_group_kind's.
  * The caller frees `*out`. */

@@ -119,7 +119,19 @@ const struct op_group_kind op_group_kinds[DL_GANG_SCHEDULER_COUNT] = {
     [DL_GANG_COSCHEDULING] = {"scheduling.x-k8s.io", {"v1alpha1"}},
 };
 
-/* A single pod needs no group from us: Kueue admits it as a plain pod, and Volcano creates a PodGroup for it. */
+#define VOLCANO_GROUP "scheduling.k8s.io/group-name"
+#define VOLCANO_QUEUE "scheduling.volcano.sh/queue-name"
+#define VOLCANO_PREFIX "volcano.sh/"
+
+/* Kueue admits a single pod by itself. Volcano would put all such pods of a job into one PodGroup, with the queue and
+ * the priority of the first. A template may name a group of its own. */
+bool op_pool_groups_single_pods(const struct dl_pool_spec *pool)
+{
+    DL_AUTO_JSON cJSON *template = pool->gang.scheduler == DL_GANG_VOLCANO ? cJSON_Parse(pool->template_json) : NULL;
+    const cJSON *annotations = dl_json_member(dl_json_member(template, "metadata"), "annotations");
+    return pool->gang.scheduler == DL_GANG_VOLCANO && dl_json_member(annotations, VOLCANO_GROUP) == NULL;
+}
+
 void op_render_queue(const struct dl_pool_spec *pool, cJSON *root)
 {
     cJSON *metadata = op_tree_object(root, "metadata");
@@ -129,14 +141,13 @@ void op_render_queue(const struct dl_pool_spec *pool, cJSON *root)
     } else if (pool->gang.scheduler == DL_GANG_VOLCANO) {
         op_tree_text_if_missing(op_tree_object(root, "spec"), "schedulerName", "volcano");
         if (has_queue) {
-            op_tree_text(op_tree_object(metadata, "annotations"), "scheduling.volcano.sh/queue-name", pool->gang.queue);
+            op_tree_text(op_tree_object(metadata, "annotations"), VOLCANO_QUEUE, pool->gang.queue);
         }
     }
 }
 
-/* Tells the scheduler which group a pod belongs to. */
-static void join_group(const struct op_render *render, const struct op_pod_id *pod, const struct dl_pool_spec *pool,
-                       cJSON *root)
+void op_render_membership(const struct op_render *render, const struct op_pod_id *pod, const struct dl_pool_spec *pool,
+                          cJSON *root)
 {
     char name[OP_CHILD_NAME_MAX], number[NUMBER_MAX];
     cJSON *spec = op_tree_object(root, "spec"), *metadata = op_tree_object(root, "metadata");
@@ -144,7 +155,7 @@ static void join_group(const struct op_render *render, const struct op_pod_id *p
     op_group_name(render->spec->name, pod->id, pod->incarnation, name);
     switch (pool->gang.scheduler) {
     case DL_GANG_KUBERNETES: op_tree_text(op_tree_object(spec, "schedulingGroup"), "podGroupName", name); break;
-    case DL_GANG_VOLCANO: op_tree_text(annotations, "scheduling.k8s.io/group-name", name); break;
+    case DL_GANG_VOLCANO: op_tree_text(annotations, VOLCANO_GROUP, name); break;
     case DL_GANG_COSCHEDULING: op_tree_text(labels, "scheduling.x-k8s.io/pod-group", name); break;
     case DL_GANG_KUEUE:
         snprintf(number, sizeof number, "%u", pod->pods);
@@ -185,6 +196,26 @@ static void describe_group(const struct dl_pool_spec *pool, const struct op_pod_
     }
 }
 
+/* Volcano copies these from a single pod to a group that it creates, such as volcano.sh/preemptable. */
+static void inherit_from_pod(const cJSON *member, cJSON *group)
+{
+    static const char *const kinds[] = {"labels", "annotations"};
+    const cJSON *metadata = dl_json_member(member, "metadata"), *item;
+    for (size_t i = 0; i < DL_COUNT_OF(kinds); i++) {
+        cJSON_ArrayForEach(item, dl_json_member(metadata, kinds[i]))
+        {
+            if (item->string != NULL && strncmp(item->string, VOLCANO_PREFIX, strlen(VOLCANO_PREFIX)) == 0) {
+                op_tree_set(op_tree_object(op_tree_object(group, "metadata"), kinds[i]), item->string,
+                            cJSON_Duplicate(item, false));
+            }
+        }
+    }
+    const char *queue = dl_json_text(dl_json_member(metadata, "annotations"), VOLCANO_QUEUE, "");
+    if (queue[0] != 0) {
+        op_tree_text(op_tree_object(group, "spec"), "queue", queue);
+    }
+}
+
 enum dl_rc op_render_group(const struct op_render *render, const struct op_pod_id *pod, uint32_t pool,
                            const char *version, char **out, struct dl_err *err)
 {
@@ -206,6 +237,9 @@ enum dl_rc op_render_group(const struct op_render *render, const struct op_pod_i
     op_render_owner(render, metadata);
     cJSON *member = cJSON_Parse(pod_text);
     describe_group(from, pod, op_tree_object(member, "spec"), op_tree_object(root, "spec"));
+    if (pod->pods == 1) {
+        inherit_from_pod(member, root);
+    }
     cJSON_Delete(member);
     char *text = root != NULL ? cJSON_PrintUnformatted(root) : NULL;
     cJSON_Delete(root);
@@ -230,9 +264,6 @@ void op_render_gang(const struct op_render *render, const struct op_pod_id *pod,
     add_variables(render, pod, name, container);
     if (render->kept_node == NULL || pool->gang.topology_key[0] != 0) { /* Two preferences would compete. */
         place_together(render, pod, pool->gang.topology_key, spec);
-    }
-    if (pod->pods > 1) {
-        join_group(render, pod, pool, root);
     }
 }
 

@@ -69,6 +69,9 @@ void op_render_agent(const struct op_render *render, const struct op_pod_id *pod
 void op_render_spare(const struct op_render *render, const struct op_pod_id *pod, const struct dl_pool_spec *pool,
                      cJSON *root, cJSON *container);
 
+/* Tells the scheduler which group a learner's pod belongs to. */
+void op_render_membership(const struct op_render *render, const struct op_pod_id *pod, const struct dl_pool_spec *pool,
+                          cJSON *root);
 /* Submits a learner's pod to its pool's Kueue or Volcano queue. */
 void op_render_queue(const struct dl_pool_spec *pool, cJSON *root);
 

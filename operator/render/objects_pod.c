@@ -538,6 +538,9 @@ static void complete_worker(const struct op_render *render, cJSON *root, const s
     } else if (is_gang(pod, from)) {
         op_render_gang(render, pod, from, root, container);
     }
+    if (kind == OP_LEARNER && !pod->is_spare && (pod->pods > 1 || pod->has_group)) {
+        op_render_membership(render, pod, from, root);
+    }
     if (!pod->is_spare && !is_own_image) {
         op_render_agent(render, pod, from, root, container);
     }

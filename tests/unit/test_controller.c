@@ -117,6 +117,64 @@ static void test_gang_scheduler(void)
     end_stage();
 }
 
+#define VOLCANO_POOL(name, gang, more, annotations)                                                                    \
+    "{\"name\":\"" name "\",\"replicas\":1,\"gang\":{\"scheduler\":\"volcano\"" gang "}," more                         \
+    "\"template\":{\"metadata\":{\"annotations\":{" annotations                                                        \
+    "}},\"spec\":{\"containers\":[{\"name\":\"learner\",\"image\":\"x\",\"command\":[\"x\"]}]}}}"
+#define GROUP_NAME "scheduling.k8s.io/group-name"
+
+static void put_volcano_job(void)
+{
+    static const char steady[] = VOLCANO_POOL("steady", ",\"queue\":\"team\"", "", "");
+    static const char idle[] =
+        VOLCANO_POOL("idle", "", "\"scavenge\":{\"max\":1},",
+                     "\"scheduling.volcano.sh/queue-name\":\"spare\",\"volcano.sh/preemptable\":\"true\"");
+    static const char own[] = VOLCANO_POOL("own", "", "", "\"" GROUP_NAME "\":\"mine\"");
+    char text[1536];
+    snprintf(text, sizeof text, "\"learners\":{\"replicas\":3,\"pools\":[%s,%s,%s]}", steady, idle, own);
+    stop_operator();
+    stage.options.render.scavenge_priority_class = "low";
+    start_operator();
+    put_job(text);
+}
+
+static bool group_of_pod_has(const char *pod, const char *part)
+{
+    char path[OP_CHILD_NAME_MAX + sizeof GROUPS];
+    snprintf(path, sizeof path, GROUPS "/%s",
+             text_at(dl_json_member(existing(pod)->json, "metadata"), "annotations", GROUP_NAME));
+    return contains(path, part);
+}
+
+static void test_volcano_gets_a_group_for_each_learner(void)
+{
+    const char *steady = PODS "/demo-learner-0-1", *idle = PODS "/demo-learner-1-1";
+    begin_stage();
+    put_volcano_job();
+    UNTIL(count_pods("learner") == 3 && count_objects(GROUPS, "", "\"kind\":\"Pod\"") == 2);
+    CU_ASSERT(group_of_pod_has(steady, "\"queue\":\"team\"") && !group_of_pod_has(steady, "priorityClassName"));
+    CU_ASSERT(group_of_pod_has(idle, "\"queue\":\"spare\"") && group_of_pod_has(idle, "\"priorityClassName\":\"low\""));
+    CU_ASSERT(group_of_pod_has(idle, "volcano.sh/preemptable") && group_of_pod_has(idle, "\"minMember\":1"));
+    CU_ASSERT(contains(PODS "/demo-learner-2-1", "\"mine\"") && count_events("PodGroupShared") == 0);
+
+    refuse("POST", "/pods", DL_EDENIED, "exceeded quota");
+    erase(existing(steady));
+    UNTIL(count_requests("POST", "podgroups") >= 6 && count_objects(GROUPS, "", "") == 1);
+    end_stage();
+}
+
+static void test_single_pods_run_without_the_right_to_create_groups(void)
+{
+    for (int i = 0; i < 2; i++) {
+        begin_stage();
+        refuse("POST", "/podgroups", i == 0 ? DL_EDENIED : DL_ENOTFOUND, "podgroups is forbidden");
+        put_volcano_job();
+        UNTIL(count_pods("learner") == 3 && says("phase", "Running") && count_events("PodGroupShared") > 0);
+        CU_ASSERT(count_objects(PODS, "", GROUP_NAME) == 1 && !contains(JOB, "podgroups"));
+        end_stage();
+    }
+}
+
 /* Kubernetes' own PodGroups have changed their version, and a cluster has one of them only. */
 static void test_older_version_of_pod_groups(void)
 {
@@ -375,6 +433,9 @@ UNIT_MAIN("controller", {"job from apply to its end", test_job_from_apply_to_its
           {"lost learner is replaced alone", test_lost_learner_is_replaced_alone},
           {"learner of several pods", test_learner_of_several_pods_is_replaced_as_one},
           {"gang scheduler", test_gang_scheduler}, {"older PodGroups for gangs", test_older_version_of_pod_groups},
+          {"Volcano gets a group for each learner", test_volcano_gets_a_group_for_each_learner},
+          {"single pods run without the right to create groups",
+           test_single_pods_run_without_the_right_to_create_groups},
           {"pods that are taken away", test_pods_that_are_taken_away},
           {"a job that failed says why", test_a_job_that_failed_says_why}, {"refusals", test_refusals},
           {"syncers that cannot be asked", test_syncers_that_cannot_be_asked},
