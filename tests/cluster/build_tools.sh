@@ -5,6 +5,7 @@
 #   build_tools.sh                 build what is missing; the folder with the programs is the last line of the output
 #   build_tools.sh --addons        the same for Kueue, which is always built with Go
 #   build_tools.sh --autoscalers   likewise for Karpenter and Cluster Autoscaler
+#   build_tools.sh --volcano       likewise for Volcano's scheduler and controllers
 #   build_tools.sh --where         print the folder, build nothing
 #
 # Programs and Go's caches are kept outside the source tree, keyed by version: $DILOCO_CLUSTER_CACHE, else
@@ -17,6 +18,7 @@ STAGING=v0.36.1 # the release of k8s.io/api and its siblings that belongs to KUB
 HELM=v3.22.0
 COREDNS=v1.15.0
 KUEUE=v0.17.8
+VOLCANO=v1.14.1
 KARPENTER=v1.12.1 # These two share their Kubernetes libraries, which are then compiled once.
 CLUSTER_AUTOSCALER=v0.0.0-k8s.v1.37.0
 CONDA_PACKAGES=(kubernetes=1.34.3 kubernetes-helm=3.15.1 coredns=1.8.4)
@@ -38,6 +40,8 @@ if [ "${1:-}" = --addons ]; then
 elif [ "${1:-}" = --autoscalers ]; then
     bin=$cache/karpenter-$KARPENTER-cluster-autoscaler-$CLUSTER_AUTOSCALER
     programs=(karpenter cluster-autoscaler) parts=(autoscalers)
+elif [ "${1:-}" = --volcano ]; then
+    bin=$cache/volcano-$VOLCANO programs=(scheduler controller-manager) parts=(volcano)
 fi
 if [ "${parts[0]}" != kubernetes ]; then
     conda=''
@@ -215,6 +219,17 @@ build_autoscalers() {
     link_modules karpenter
     build "" ./kwok
     mv "$bin/kwok" "$bin/cluster-autoscaler"
+}
+
+# Volcano's go.mod replaces modules, which works only in the main module. Its API types are released separately.
+build_volcano() {
+    local source=volcano.sh/volcano@$VOLCANO
+    module volcano
+    patiently "$go" mod download "$source"
+    cp -r --no-preserve=mode "$GOMODCACHE/$source/." .
+    "$go" mod edit -replace "volcano.sh/apis=volcano.sh/apis@$VOLCANO"
+    ln -sfn "$GOMODCACHE/$source" "$bin/volcano-module"
+    build "" ./cmd/scheduler ./cmd/controller-manager
 }
 
 started=$(date +%s)

@@ -1,4 +1,4 @@
-"""Runs Kueue, and Karpenter and Cluster Autoscaler with their kwok providers, as pods of the test cluster."""
+"""Runs Kueue, Volcano, and Karpenter and Cluster Autoscaler with their kwok providers, as pods of the test cluster."""
 import contextlib
 import functools
 import json
@@ -62,6 +62,29 @@ def kueue() -> Iterator[None]:
 @contextlib.contextmanager
 def autoscaler(program: str, arguments: list[str], *configuration: Object) -> Iterator[None]:
     container = {"name": "autoscaler", "image": import_program(folder("--autoscalers") / program), "args": arguments}
+    with administrator(program, {"containers": [container]}, *configuration):
+        yield
+
+
+@contextlib.contextmanager
+def volcano(configuration: Object) -> Iterator[None]:
+    """Run Volcano's scheduler, and its controllers of queues and PodGroups. Its webhooks only validate and default."""
+    module = folder("--volcano") / "volcano-module"
+    arguments = {"scheduler": "--scheduler-conf=/etc/volcano/scheduler.conf",
+                 "controller-manager": "--controllers=+pg-controller,+queue-controller"}
+    containers = [{"name": name, "image": import_program(folder("--volcano") / name),
+                   "args": ["--leader-elect=false", argument],
+                   "volumeMounts": [{"name": "conf", "mountPath": "/etc/volcano"}]}
+                  for name, argument in arguments.items()]
+    pod = {"containers": containers, "volumes": [{"name": "conf", "configMap": {"name": "conf"}}]}
+    conf = resource("v1", "ConfigMap", "conf", data={"scheduler.conf": json.dumps(configuration)})
+    with applied(module / "config/crd/volcano/bases"), administrator("volcano", pod, conf):
+        yield
+
+
+@contextlib.contextmanager
+def administrator(program: str, spec: Object, *configuration: Object) -> Iterator[None]:
+    """Run a pod with all permissions, in a namespace of its name."""
     binding = resource("rbac.authorization.k8s.io/v1", "ClusterRoleBinding", program,
                        roleRef={"kind": "ClusterRole", "name": "cluster-admin"},
                        subjects=[{"kind": "ServiceAccount", "name": "default", "namespace": program}])
@@ -69,9 +92,9 @@ def autoscaler(program: str, arguments: list[str], *configuration: Object) -> It
             Namespace(program, text=False, labels={"pod-security.kubernetes.io/enforce": "baseline"}) as namespace:
         for item in configuration:
             namespace.apply(item)
-        pod = resource("v1", "Pod", program, spec={"containers": [container]})
-        wait("the autoscaler's pod is accepted", 30, lambda: namespace.apply(pod))
-        wait("the autoscaler runs", 60, lambda: kube.ready(namespace.get("pod", program)))
+        pod = resource("v1", "Pod", program, spec=spec)
+        wait(f"the pod {program} is accepted", 30, lambda: namespace.apply(pod))
+        wait(f"{program} runs", 60, lambda: kube.ready(namespace.get("pod", program)))
         yield
 
 
