@@ -19,15 +19,12 @@ bool sy_core_takes_vouches(const struct sy_core *core)
 
 void sy_core_set_vouched(struct sy_core *core, uint32_t learner, bool is_vouched)
 {
-    core->is_vouched[learner] = is_vouched;
+    core->roster.is_vouched[learner] = is_vouched;
 }
 
 bool sy_judge_is_exempt(const struct sy_core *core, uint32_t m)
 {
-    uint32_t learner = core->roster.members[m].learner;
-    bool is_trusted =
-        !core->roster.is_remote[learner] || core->is_vouched[learner] || core->shard.spec->sync.trust == DL_TRUST_FULL;
-    return is_trusted && sy_core_takes_vouches(core);
+    return core->allows_different_data && sy_is_trusted(&core->roster, core->roster.members[m].learner);
 }
 
 enum sy_dissent sy_core_dissent(const struct sy_core *core, uint32_t m)

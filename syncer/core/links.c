@@ -21,6 +21,8 @@
 #define FASTEST 64.0      /* Times the typical speed. Limits how far a claimed step time can stretch the interval. */
 #define MIRRORS_MAX 4     /* As long as the update stream can serve further learners. */
 #define FEW_SLOW_LINKS 8u /* So many may all have one, if the stream cannot. */
+#define MUCH_FASTER 2.0   /* Moving a mirror costs a whole model, so similar links keep what they have. */
+#define ABOUT_AS_FAST 1.5 /* A learner whose steps take no more than so many of the pace counts as a whole one. */
 #define SHARE_ROUNDS 4    /* Rounds of each fragment that a sy_share covers, */
 #define SHARE_TRANSFERS_MIN 32u /* and its least length. */
 #define SHARED_PUSHES 16.0      /* The length of that running mean. */
@@ -278,7 +280,25 @@ struct group { /* The learners that are planned together. Each array is in the o
     uint32_t count;
     uint32_t members[DL_SPEC_LEARNERS_MAX];
     uint32_t sharers[DL_SPEC_LEARNERS_MAX]; /* The learners that share its relay's deltas, with itself; 0: none do. */
+    uint32_t by_need[DL_SPEC_LEARNERS_MAX]; /* Indices of the inputs, the slowest link first. */
 };
+
+static double rate_or_unlimited(const struct sy_link *link)
+{
+    return measured_rate(link) > 0 ? measured_rate(link) : INFINITY;
+}
+
+static void sort_by_need(const struct sy_links *links, struct group *group)
+{
+    for (uint32_t k = 0; k < group->count; k++) {
+        double rate = rate_or_unlimited(&links->inputs[k]);
+        uint32_t at = k;
+        for (; at > 0 && rate_or_unlimited(&links->inputs[group->by_need[at - 1]]) > rate; at--) {
+            group->by_need[at] = group->by_need[at - 1];
+        }
+        group->by_need[at] = k;
+    }
+}
 
 /* The median of the measured rates of a relay's learners; 0: there is none. */
 static double typical_rate(const struct sy_links *links, uint32_t m, bool is_up)
@@ -339,13 +359,14 @@ static uint64_t count_mirrors(const struct sy_links *links)
     return mirrors;
 }
 
-/* Denies a mirror to the links that come too late for one. Returns whether there are any. */
-static bool ration_mirrors(struct sy_links *links, const uint32_t *members, uint32_t count, uint64_t mirrors)
+/* Denies a mirror to the fastest of the links that ask for one, if too few are left. Returns whether it did. */
+static bool ration_mirrors(struct sy_links *links, const struct group *group, uint64_t mirrors)
 {
     bool is_denied = false;
-    for (uint32_t k = 0; k < count; k++) {
+    for (uint32_t i = 0; i < group->count; i++) {
+        uint32_t k = group->by_need[i], m = group->members[k];
         const struct sy_link_plan *plan = &links->outputs[k];
-        if (sy_links_has_mirror(links, members[k]) || !sy_is_adaptive(&links->roster->members[members[k]])) {
+        if (sy_links_has_mirror(links, m) || !sy_is_adaptive(&links->roster->members[m])) {
             continue;
         }
         if (plan->down > DL_CODEC_BF16 && !plan->on_stream && mirrors++ >= links->mirrors_max) {
@@ -367,9 +388,53 @@ static bool site_needs_mirror(struct sy_links *links, uint32_t m, double load, u
     return *since_ns != 0 && sy_seconds(now_ns - *since_ns) > SITE_BACKLOG_ROUNDS * interval * links->work.pace_seconds;
 }
 
+/* Whether the link can do without a mirror at an interval of `steps`, if it uses its reserve. */
+static bool can_follow(const struct sy_link_plan *plan, double steps)
+{
+    return !plan->on_stream || plan->down_steps <= SITE_OVERLOAD * steps;
+}
+
+/* The learner with the fastest link among those that have a mirror to themselves; or SY_NO_MEMBER. */
+static uint32_t fastest_with_mirror(const struct sy_links *links)
+{
+    uint32_t best = SY_NO_MEMBER;
+    for (uint32_t m = 0; m < links->roster->end; m++) {
+        if (sy_is_training(&links->roster->members[m]) && sy_links_has_mirror(links, m) && !is_relayed(links, m) &&
+            (best == SY_NO_MEMBER ||
+             rate_or_unlimited(&links->members[m].measured) > rate_or_unlimited(&links->members[best].measured))) {
+            best = m;
+        }
+    }
+    return best;
+}
+
+/* Frees a mirror for input `k`, if a link that needs it less has one. The interval may grow to `longest` for that. */
+static bool take_mirror(struct sy_links *links, const struct group *group, uint32_t k, double longest)
+{
+    uint32_t holder = group->sharers[k] == 0 ? fastest_with_mirror(links) : SY_NO_MEMBER;
+    if (holder == SY_NO_MEMBER) {
+        return false;
+    }
+    struct sy_link link = links->members[holder].measured;
+    struct sy_link_plan without;
+    link.may_mirror = false;
+    (void)sy_tune(&links->shard->spec->sync, &links->work, &link, 1, &without);
+    double margin = can_follow(&links->outputs[k], longest) ? MUCH_FASTER : 1 + HYSTERESIS;
+    if (!can_follow(&without, longest) || rate_or_unlimited(&link) <= margin * rate_or_unlimited(&links->inputs[k])) {
+        return false;
+    }
+    links->members[holder].plan.on_stream = without.on_stream;
+    links->members[holder].plan.down = without.on_stream ? links->tuning.stream : without.down;
+    for (uint32_t i = 0; i < group->count; i++) {
+        links->inputs[i].may_mirror &= group->members[i] != holder;
+    }
+    return true;
+}
+
 /* A link that cannot carry every delta at the job's interval would fall behind the stream for good, and then get whole
- * versions. So it gets a mirror after all, if one fits and slow links are few. Otherwise memory would grow with the
- * fleet, so the interval waits for such links, joiners too. Returns whether to plan again. */
+ * versions. So it gets a mirror after all, if one fits and slow links are few, or else that of a faster link. More would
+ * make memory grow with the fleet, so the interval waits for the other links, joiners too, if that lets them follow.
+ * Returns whether to plan again. */
 static bool add_mirrors(struct sy_links *links, const struct group *group, uint32_t interval)
 {
     uint64_t mirrors = count_mirrors(links), slow = 0;
@@ -384,20 +449,23 @@ static bool add_mirrors(struct sy_links *links, const struct group *group, uint3
         const struct sy_link_plan *plan = &links->outputs[k];
         mirrors += plan->down > DL_CODEC_BF16 && !plan->on_stream && !sy_links_has_mirror(links, group->members[k]);
     }
+    const struct dl_sync_spec *sync = &links->shard->spec->sync;
+    bool is_majority = 2 * slow > links->roster->connected && sync->tuned.interval;
+    double longest = fmax((is_majority ? SY_SLOWEST_INTERVALS : 1) * sync->interval, interval);
     bool is_added = false;
-    for (uint32_t k = 0; k < group->count; k++) {
+    for (uint32_t i = 0; i < group->count; i++) {
+        uint32_t k = group->by_need[i], m = group->members[k], sharers = group->sharers[k];
         const struct sy_link_plan *plan = &links->outputs[k];
-        uint32_t m = group->members[k], sharers = group->sharers[k];
         /* A mirror does nothing for a site whose pushes are the limit. */
         double steps = sharers > 0 ? plan->down_steps : plan->busy_steps;
         double load = plan->on_stream && plan->is_slow ? steps / interval : 0;
         bool is_needed = sharers > 0 ? site_needs_mirror(links, m, load, interval) : load > 1;
-        if (is_needed && (sy_links_has_mirror(links, m) || mirrors++ < most)) {
+        bool is_granted = is_needed && (sy_links_has_mirror(links, m) || mirrors++ < most);
+        bool gets_whole_fragments = plan->is_slow && !plan->on_stream && plan->down == DL_CODEC_BF16;
+        if (is_granted || ((is_needed || gets_whole_fragments) && take_mirror(links, group, k, longest))) {
             is_added = links->inputs[k].may_mirror = true;
             links->inputs[k].down_bytes_per_second /= DL_MAX(sharers, 1u);
-        } else if (load > 0 && slow > FEW_SLOW_LINKS) {
-            double longest =
-                (2 * slow > links->roster->connected ? SY_SLOWEST_INTERVALS : 1) * links->shard->spec->sync.interval;
+        } else if (load > 0 && (is_needed || slow > FEW_SLOW_LINKS) && can_follow(plan, longest)) {
             links->work.stream_interval = fmax(links->work.stream_interval, fmin(plan->steps, longest));
         }
     }
@@ -430,8 +498,9 @@ static struct sy_tuning plan_group(struct sy_links *links, bool trained)
     for (struct sy_link *input = links->inputs; input < links->inputs + count; input++) {
         input->down_bytes_per_second = measured_rate(input) == 0 ? assumed : input->down_bytes_per_second;
     }
+    sort_by_need(links, &group);
     struct sy_tuning tuning = sy_tune(sync, &links->work, links->inputs, count, links->outputs);
-    if (ration_mirrors(links, members, count, mirrors)) {
+    if (ration_mirrors(links, &group, mirrors)) {
         tuning = sy_tune(sync, &links->work, links->inputs, count, links->outputs);
     }
     uint32_t interval = trained ? tuning.interval : links->tuning.interval;
@@ -449,19 +518,35 @@ static struct sy_tuning plan_group(struct sy_links *links, bool trained)
     return tuning;
 }
 
-/* The quorum's fastest learners make rounds due. There is no hysteresis here, which could exceed the traffic budget. */
-static double pace_seconds(const struct sy_links *links)
+/* The step time of the quorum's fastest learners, which make rounds due. Where it must be `is_proven`, a learner counts
+ * as typical until its speed is steady, and an untrusted one as no faster than its pushes have shown. */
+static double pace_seconds(const struct sy_links *links, double typical, bool is_proven)
 {
+    const struct sy_roster *roster = links->roster;
     double *seconds = links->shard->scratch;
     uint32_t count = 0;
-    for (uint32_t m = 0; m < links->roster->end; m++) {
+    for (uint32_t m = 0; m < roster->end; m++) {
         const struct sy_report *report = &links->reports->members[m];
-        if (sy_is_training(&links->roster->members[m]) && report->speed_seconds > 0) {
-            seconds[count++] = fmax(report->speed_seconds, links->work.step_seconds / FASTEST);
+        uint32_t learner = roster->members[m].learner;
+        if (sy_is_training(&roster->members[m]) && report->speed_seconds > 0) {
+            double most = !is_proven || sy_is_trusted(roster, learner)
+                              ? FASTEST
+                              : sy_guard_speed(&roster->guard->learners[learner], links->shard->spec->sync.trust);
+            bool is_known = !is_proven || report->speed_steps >= SY_SPEED_STEPS_MIN;
+            seconds[count++] = is_known ? fmax(report->speed_seconds, typical / most) : typical;
         }
     }
-    return count > 0 ? sy_select(seconds, count, DL_MIN(DL_MAX(links->roster->quorum, 1u), count) - 1)
-                     : links->work.step_seconds;
+    return count > 0 ? sy_select(seconds, count, DL_MIN(DL_MAX(roster->quorum, 1u), count) - 1) : typical;
+}
+
+uint32_t sy_links_learners_at_pace(const struct sy_links *links)
+{
+    double missing = 0, pace = ABOUT_AS_FAST * links->work.step_seconds;
+    for (uint32_t m = 0; links->speedup > ABOUT_AS_FAST && m < links->roster->end; m++) {
+        double seconds = links->reports->members[m].speed_seconds;
+        missing += sy_is_training(&links->roster->members[m]) && seconds > pace ? 1 - pace / seconds : 0;
+    }
+    return links->roster->connected - (uint32_t)missing;
 }
 
 bool sy_links_span_sites(const struct sy_links *links)
@@ -488,11 +573,14 @@ bool sy_links_are_due(const struct sy_links *links, uint32_t interval)
 
 void sy_links_tune(struct sy_links *links, uint32_t interval, double sync_seconds, bool may_be_fine_tuning)
 {
-    double step_seconds = sy_typical_speed_seconds(links->reports); /* The steadier estimate, once there is one. */
-    step_seconds = step_seconds > 0 ? step_seconds : sy_typical_step_seconds(links->reports);
-    (void)follow(&links->work.step_seconds, step_seconds > 0 ? step_seconds : ASSUMED_STEP_SECONDS);
+    double typical = sy_typical_speed_seconds(links->reports); /* The steadier estimate, once there is one. */
+    typical = typical > 0 ? typical : sy_typical_step_seconds(links->reports);
+    typical = typical > 0 ? typical : ASSUMED_STEP_SECONDS;
+    double pace = pace_seconds(links, typical, true);
+    (void)follow(&links->work.step_seconds, fabs(pace - typical) > HYSTERESIS * typical ? pace : typical);
+    links->speedup = typical / links->work.step_seconds;
     links->retune_ns = links->shard->now_ns + sy_ns(RETUNE_SECONDS);
-    links->work.pace_seconds = pace_seconds(links);
+    links->work.pace_seconds = pace_seconds(links, typical, false); /* Hysteresis could exceed the traffic budget. */
     links->work.fragments = links->shard->fragment_count;
     links->work.sync_seconds = sync_seconds;
     links->work.interval = interval;

@@ -40,6 +40,7 @@ struct sy_links {
     struct sy_link *inputs; /* learners.max each: the tuner's input and output. */
     struct sy_link_plan *outputs;
     uint64_t mirrors_fit, mirrors_max; /* How many fit into memory, and how many any slow link may have. */
+    double speedup;                    /* How many steps set the pace while the median learner takes one. */
     int64_t retune_ns;                 /* When the tuner runs next. */
 };
 
@@ -63,6 +64,8 @@ void sy_links_download(struct sy_links *links, uint32_t m, enum sy_download what
 bool sy_links_is_measured(const struct sy_links *links, const struct sy_share *share); /* It spans a few intervals. */
 bool sy_links_announce(const struct sy_links *links); /* The fragments are large enough for relays to share. */
 
+/* The connected learners. Where a fast minority sets the pace, the others count by their share of its steps. */
+uint32_t sy_links_learners_at_pace(const struct sy_links *links);
 bool sy_links_span_sites(const struct sy_links *links); /* A learner at another site is connected. */
 void sy_links_invalidate(struct sy_links *links);       /* The plans are due at once. */
 bool sy_links_are_due(const struct sy_links *links, uint32_t interval);

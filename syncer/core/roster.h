@@ -40,6 +40,7 @@ struct sy_roster {
     uint32_t wanted;                /* learners.replicas, or the number that the job was scaled to. */
     uint32_t quorum;
     bool is_remote[DL_SPEC_LEARNERS_MAX];       /* By learner id: it joined by invitation. */
+    bool is_vouched[DL_SPEC_LEARNERS_MAX];      /* By learner id: the owner has vouched for its site. */
     bool had_remote, had_evaluator, was_joined; /* In the life of this process. */
     uint64_t final_main; /* The first admission of the main learner that was told of the end; 0: none yet. */
     uint64_t next_admission;
@@ -71,6 +72,14 @@ static inline bool sy_is_adaptive(const struct sy_member *member)
 static inline bool sy_knows_tails(const struct sy_member *member)
 {
     return (member->features & DL_FEATURE_TAILS) != 0;
+}
+
+/* The owner's learners and those vouched for are trusted. With sync.trust full all are, and with open none. */
+static inline bool sy_is_trusted(const struct sy_roster *roster, uint32_t learner)
+{
+    enum dl_trust trust = roster->shard->spec->sync.trust;
+    return trust == DL_TRUST_FULL ||
+           (trust == DL_TRUST_KNOWN && (!roster->is_remote[learner] || roster->is_vouched[learner]));
 }
 
 /* Whether the guard rejected the learner's last push. */

@@ -78,7 +78,6 @@ struct sy_core {
     struct sy_conduct *conduct;      /* By member. */
     struct sy_candidate *candidates; /* The pushes of a round that closes; after sy_judge those that passed. */
     uint32_t candidate_count;
-    bool is_vouched[DL_SPEC_LEARNERS_MAX]; /* By learner id. */
     struct sy_seed seed;
     struct sy_finish finish;
 };

@@ -15,16 +15,16 @@ struct sy_workload {
     uint32_t fragments;
     uint64_t elements;        /* Padded, over all fragments. */
     uint64_t buffer_elements; /* The part of them that travels in the buffers' codecs. */
-    double step_seconds;
-    double sync_seconds; /* How long learners wait for a warm-up sync of all fragments. 0: unknown. */
-    uint32_t interval;   /* sync.interval, or that of the current warm-up stage. */
+    double step_seconds;      /* The step time of the learners that make rounds due. Intervals count their steps. */
+    double sync_seconds;      /* How long learners wait for a warm-up sync of all fragments. 0: unknown. */
+    uint32_t interval;        /* sync.interval, or that of the current warm-up stage. */
     uint32_t quorum;
     double disk_bytes_per_second;   /* 0: unlimited. */
     double cpu_interval;            /* The shortest interval that the syncer's CPU carries. */
     double stream_interval;         /* The shortest at which the slow links without a mirror follow the stream. */
     double shared_bytes_per_second; /* What TLS leaves each transfer while all learners push and download; 0: any. */
     bool may_be_fine_tuning;        /* The merge rule has not found the job to be pretraining. */
-    double pace_seconds;            /* The step time of the learners that make rounds due, which traffic follows. */
+    double pace_seconds;            /* `step_seconds` as just reported, which the traffic budget goes by. */
     double budget_bytes_per_second; /* This shard's share of sync.trafficBudget. 0: none. */
     bool is_over_budget;            /* `interval` was raised to keep that. Only sy_tune sets this. */
 };

@@ -89,7 +89,8 @@ uint64_t sy_warm_step(const struct sy_warmup *warmup)
 static uint32_t full_interval(const struct sy_warmup *warmup)
 {
     uint32_t usual = dl_sync_interval_in_run(sync_of(warmup), 1, warmup->run_steps);
-    uint32_t best = dl_sync_interval_in_run(sync_of(warmup), warmup->roster->connected, warmup->run_steps);
+    uint32_t best =
+        dl_sync_interval_in_run(sync_of(warmup), sy_links_learners_at_pace(warmup->links), warmup->run_steps);
     return warmup->links->is_billed
                ? usual
                : DL_MAX(best, (uint32_t)fmin(ceil(sy_tune_free_interval(&warmup->links->work)), usual));

@@ -34,6 +34,7 @@ static struct sy_mirror *mirror_of(struct sy_server *server, uint32_t member, co
     struct sy_mirror *mirror =
         &server->mirrors[(size_t)member * server->fragments->capacity + sy_local_index(server, frames->fragment)];
     if (mirror->values == NULL) {
+        sy_mirrors_trim(server); /* It may take the place of another learner's. */
         mirror->values = dl_alloc_large(frames->padded_elements * sizeof(float));
     }
     return mirror->values != NULL ? mirror : NULL;

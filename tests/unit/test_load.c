@@ -215,7 +215,7 @@ static void test_a_short_interval_is_taken_only_where_it_is_free(void)
     CU_ASSERT_EQUAL_FATAL(dl_spec_parse(text, sizeof text - 1, "job", &spec, NULL, NULL), DL_OK);
     for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
         struct sy_shard shard = {.spec = spec};
-        struct sy_links links = {.is_billed = rows[i].is_billed};
+        struct sy_links links = {.roster = &roster, .is_billed = rows[i].is_billed};
         (void)tune_fleet(16, rows[i].shards, 1, 1, &links.work);
         const struct sy_warmup warmup = {.shard = &shard, .roster = &roster, .links = &links, .is_over = true};
         CU_ASSERT_EQUAL(sy_warm_target(&warmup), rows[i].interval);
