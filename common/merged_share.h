@@ -15,6 +15,7 @@
 
 /* How the warning about merged pushes that disagree begins. It can last for a whole run, so any other replaces it. */
 #define DL_WARNING_DISSENT "merging pushes that disagree with the others'"
+#define DL_WARNING_HELD_BACK "the guard limits learner"
 
 /* Tokens that still wait for their round are neither merged nor lost. NaN: unknown. */
 static inline double dl_merged_share(double tokens_merged, double tokens_lost)

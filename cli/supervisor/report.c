@@ -375,6 +375,7 @@ static void put_learners(struct dl_json_out *out, const struct op_supervisor *s)
         dl_json_put_u64(out, "tokens", tokens_of(work));
         dl_json_put_u64(out, "pushesMerged", merged_of(work));
         dl_json_put_double(out, "mergedShare", dl_status_learner_share(&s->watch->view->status, id));
+        dl_json_put_double(out, "weightShare", dl_status_learner_weight(&s->watch->view->status, id));
         dl_json_object_end(out);
     }
     dl_json_array_end(out);

@@ -470,7 +470,7 @@ static bool has_places(const struct dl_job_status *status)
 
 static void paint_learner(struct painter *p, const struct op_view_learner *learner)
 {
-    char rate[32], loss[32] = "-";
+    char rate[32], weight[32], loss[32] = "-";
     op_format_count(learner->tokens_per_second, rate, sizeof rate);
     if (isfinite(learner->loss)) {
         snprintf(loss, sizeof loss, "%.3f", learner->loss);
@@ -484,6 +484,8 @@ static void paint_learner(struct painter *p, const struct op_view_learner *learn
     put(p, " %8llu %9s %8s %7llu %7llu %9u", (unsigned long long)learner->step, rate, loss,
         (unsigned long long)learner->behind, (unsigned long long)learner->merged, learner->restarts);
     paint_share(p, dl_status_learner_share(&p->view->status, learner->learner), 7);
+    op_format_share(dl_status_learner_weight(&p->view->status, learner->learner), weight, sizeof weight);
+    put(p, " %6s", weight);
     const struct dl_learner_status *known = dl_status_learner(&p->view->status, learner->learner);
     if (known != NULL && has_links(&p->view->status)) {
         paint_link(p, &known->network);
@@ -503,8 +505,8 @@ static void paint_learners(struct painter *p, uint32_t lines)
     }
     begin_line(p);
     style(p, DIM);
-    put(p, "%7s  %-9s %8s %7s/s %8s %7s %7s %9s %7s", "learner", "state", "step", dl_unit_name(view->status.unit),
-        "loss", "behind", "pushes", "restarts", "merged");
+    put(p, "%7s  %-9s %8s %7s/s %8s %7s %7s %9s %7s %6s", "learner", "state", "step", dl_unit_name(view->status.unit),
+        "loss", "behind", "pushes", "restarts", "merged", "weight");
     put(p, "%s", has_links(&view->status) ? "  bit/s up   down  rtt ms  codec" : "");
     put(p, "%s", has_places(&view->status) ? "  pool, site" : "");
     end_line(p);

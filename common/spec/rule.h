@@ -10,7 +10,7 @@
 #include "common/spec/spec.h"
 
 #define DL_RULE_ANNOTATION "diloco.dev/merge-rule"
-#define DL_RULE_DEFAULT DL_RULE_FAITHFUL
+#define DL_RULE_DEFAULT DL_RULE_TRUSTING
 
 /* Sets spec->sync.rule and the fields that the manifest leaves to it. `annotation` is the value of DL_RULE_ANNOTATION,
  * and `before` the job that is resumed; both may be NULL. The annotation decides only in a job that

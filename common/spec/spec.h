@@ -53,6 +53,7 @@ enum dl_merge_rule {                    /* Stored with jobs: never renumber. See
                      DL_RULE_MEASURED = 4, /* The same exchange, but the syncer measures the gain of each tensor. */
                      DL_RULE_COMPACT = 5,  /* Like that, with a 16-bit momentum and an 8-bit residual. */
                      DL_RULE_FAITHFUL = 6, /* Like that, but the step amplifies only what the learners learned. */
+                     DL_RULE_TRUSTING = 7, /* Like that, and trusted learners count by the work that they report. */
 };
 /* Wire values: never renumber. */
 enum dl_codec { DL_CODEC_NONE, DL_CODEC_BF16, DL_CODEC_INT8, DL_CODEC_INT4, DL_CODEC_INT2 };

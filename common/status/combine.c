@@ -34,7 +34,9 @@ static void combine_job(struct dl_job_status *all, const struct dl_job_status *o
     if (one->phase < all->phase || (one->phase == all->phase && knows_more)) {
         memcpy(all->message, one->message, sizeof all->message);
     }
-    bool yields = one->warning[0] != 0 && strncmp(all->warning, DL_WARNING_DISSENT, strlen(DL_WARNING_DISSENT)) == 0;
+    bool yields =
+        one->warning[0] != 0 && (strncmp(all->warning, DL_WARNING_DISSENT, strlen(DL_WARNING_DISSENT)) == 0 ||
+                                 strncmp(all->warning, DL_WARNING_HELD_BACK, strlen(DL_WARNING_HELD_BACK)) == 0);
     if (all->warning[0] == 0 || yields || (all->degraded[0] == 0 && one->degraded[0] != 0)) {
         memcpy(all->degraded, one->degraded, sizeof all->degraded);
         memcpy(all->warning, one->warning, sizeof all->warning);

@@ -189,6 +189,7 @@ const struct dl_record_field dl_learner_record = DL_TABLE(
     DL_VALUE("tokensLost", tokens_lost, MEAN),
     MERGED_SHARE(
         LEARNER_METRIC("diloco_learner_merged_ratio", "Share of a learner's trained tokens that reached the model.")),
+    DL_VALUE("weightShare", weight_share, MEAN, UNKNOWN),
     DL_GROUP("link", DL_FIELDS(
         DL_VALUE("upBytesPerSecond", network.up_bytes_per_second),
         DL_VALUE("downBytesPerSecond", network.down_bytes_per_second),

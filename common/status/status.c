@@ -68,6 +68,18 @@ double dl_status_learner_share(const struct dl_job_status *status, uint32_t lear
     return dl_merged_share(merged, lost);
 }
 
+double dl_status_learner_weight(const struct dl_job_status *status, uint32_t learner)
+{
+    double sum = NAN;
+    for (uint32_t i = 0; i < status->learner_count; i++) {
+        const struct dl_learner_status *one = &status->learners[i];
+        if (one->learner == learner && !isnan(one->weight_share)) {
+            sum = fmax(sum, 0) + one->weight_share;
+        }
+    }
+    return sum;
+}
+
 /* Within a learner id, the newest admission comes first. Combined entries have none, so the state and the last contact
  * decide. */
 static int compare_learners(const void *left, const void *right)

@@ -77,6 +77,7 @@ struct dl_learner_status {
     double agreement; /* Mean cosine between its pushes and those of the others; 0: unknown. */
     bool serves;      /* It offers its state to joiners. */
     double tokens_merged, tokens_lost;
+    double weight_share; /* Its share of the weight in recent merges; NaN: unknown. */
     struct dl_network_status network;
     bool is_remote;      /* It joined by invitation. */
     bool is_standby;     /* A replacement syncer could start from its base copy. */
@@ -194,6 +195,8 @@ const struct dl_learner_status *dl_status_learner(const struct dl_job_status *st
 
 /* Merged share of a learner id over all its listed processes; NaN: unknown. */
 double dl_status_learner_share(const struct dl_job_status *status, uint32_t learner);
+/* The same for its share of the weight. */
+double dl_status_learner_weight(const struct dl_job_status *status, uint32_t learner);
 
 /* Writes the members of the view into an object that `out` has open, in the names of /status. */
 void dl_status_put(const struct dl_job_status *status, struct dl_json_out *out);

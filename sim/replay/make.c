@@ -115,6 +115,7 @@ static enum dl_rc prepare_input(struct sim_replay *replay, const struct sim_comm
                                          .codec = packing.codec,
                                          .encoded = push->encoded,
                                          .weight = push->weight,
+                                         .steps = push->facts.steps,
                                          .trimmed = push->trimmed,
                                          .sum_squares = squares,
                                          .has_tail = packing.tail_codec != packing.codec,

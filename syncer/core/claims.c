@@ -180,7 +180,7 @@ static uint64_t left(const struct sy_claims *claims, uint32_t m, enum sy_claim_k
     const struct sy_account *account = &claims->accounts[learner_of(claims, m)];
     double rate = believed_speed(claims, learner_of(claims, m)) * usual_per_second(claims, others, kind);
     double by_time = rate * sy_seconds(claims->shard->now_ns - account->since_ns);
-    double most = (double)at_once(claims, kind) + fmax(by_time, kind == SY_CLAIM_TOKENS ? account->earned : 0);
+    double most = (double)at_once(claims, kind) + fmax(by_time, account->earned[kind]);
     double counted = (double)account->counted[kind];
     return most > counted ? (uint64_t)fmin(most - counted, 1e18) : 0;
 }
@@ -201,7 +201,7 @@ static uint64_t count(struct sy_claims *claims, uint32_t m, enum sy_claim_kind k
     struct others others = look_at_others(claims, m, kind);
     claims->usual_rate[kind] = others.less > 0 ? others.less : claims->usual_rate[kind];
     uint64_t more = claimed - *counted, most = left(claims, m, kind, &others), believed = *counted + most;
-    if (more / ABSURD > most && !claims->members[m].is_disbelieved) {
+    if (claimed / ABSURD > believed && !claims->members[m].is_disbelieved) {
         claims->members[m].is_disbelieved = true;
         sy_queue_note(claims->shard->queue, true, "claim not counted learner=%u uid=%.40s %s=%llu believed=%llu",
                       learner_of(claims, m), claims->roster->members[m].uid,
@@ -236,13 +236,22 @@ uint64_t sy_claims_count_steps(struct sy_claims *claims, uint32_t m, uint64_t st
 
 /* --- what a merged push earns ------------------------------------------------------------------------------------- */
 
-#define CLEARLY_MORE 1.5 /* So many times the speed that counts is worth a line in the log. */
-/* A push vouches for at most so many sync intervals of steps like its peer's. A liar with one peer therefore has to
- * get half of the job's pushes past the guard to spend the budget. */
+/* An untrusted push vouches for at most so many sync intervals of steps like its peer's. A liar with one peer therefore
+ * has to get half of the job's pushes past the guard to spend the budget. */
 #define EARNED_INTERVALS 2.0
-#define EARNED_INTERVALS_FULL 64.0 /* With sync.trust full. */
+/* A trusted push vouches for so many times its work, which leaves room for work that is pending or was lost. */
+#define EARNED_TRUSTED 2.0
 
-static void earn(struct sy_claims *claims, uint32_t m, const struct dl_push_facts *facts)
+static void earn(struct sy_claims *claims, uint32_t m, enum sy_claim_kind kind, double amount)
+{
+    /* It starts from what counts already, so a learner gets the larger of the two allowances and not their sum. */
+    struct sy_account *account = &claims->accounts[learner_of(claims, m)];
+    double counted = (double)account->counted[kind] - (double)at_once(claims, kind);
+    account->earned[kind] =
+        fmax(account->earned[kind], counted) + amount / claims->shard->fragment_count; /* Fragments share steps. */
+}
+
+static double tokens_beside_one_peer(const struct sy_claims *claims, uint32_t m, const struct dl_push_facts *facts)
 {
     double step_tokens = 0;
     for (uint32_t k = 0; k < claims->roster->end; k++) {
@@ -252,41 +261,22 @@ static void earn(struct sy_claims *claims, uint32_t m, const struct dl_push_fact
     }
     step_tokens = fmax(step_tokens > 0 ? step_tokens : (double)claims->reports->members[m].step_tokens,
                        of_a_step(claims, SY_CLAIM_TOKENS));
-    double intervals = claims->shard->spec->sync.trust == DL_TRUST_FULL ? EARNED_INTERVALS_FULL : EARNED_INTERVALS;
-    double tokens = fmin((double)facts->tokens, intervals * sy_steady_interval(claims->links) * step_tokens);
-    /* It starts from what counts already, so a learner gets the larger of the two allowances and not their sum. */
-    struct sy_account *account = &claims->accounts[learner_of(claims, m)];
-    double counted = (double)account->counted[SY_CLAIM_TOKENS] - (double)at_once(claims, SY_CLAIM_TOKENS);
-    account->earned = fmax(account->earned, counted) + tokens / claims->shard->fragment_count; /* They share steps. */
+    return fmin((double)facts->tokens, EARNED_INTERVALS * sy_steady_interval(claims->links) * step_tokens);
 }
 
-/* A large machine among small ones looks like a liar who pretends to be one. Only the job's owner can know. Large norms
- * alone do not show speed: pushes from a slow link or after an outage have them too. */
-static void tell_of_speed(struct sy_claims *claims, uint32_t m, const struct others *others)
+void sy_claims_merged(struct sy_claims *claims, uint32_t m, const struct dl_push_facts *facts, uint32_t peer_steps)
 {
     uint32_t learner = learner_of(claims, m);
-    const struct sy_guard_learner *who = &claims->roster->guard->learners[learner];
     enum dl_trust trust = claims->shard->spec->sync.trust;
-    double counts = sy_guard_speed(who, trust);
-    bool outpaces = others->more > 0 && claims->reports->members[m].tokens_per_second > counts * others->more;
-    if (trust == DL_TRUST_KNOWN && !claims->accounts[learner].is_told_of && outpaces &&
-        sy_guard_speed(who, DL_TRUST_FULL) > CLEARLY_MORE * counts) {
-        claims->accounts[learner].is_told_of = true;
-        sy_queue_note(claims->shard->queue, true,
-                      "learner=%u seems more than %.0f times as fast as the others, and counts as that at most: if you "
-                      "know the machine set sync.trust to full",
-                      learner, counts);
+    if (sy_is_trusted(claims->roster, learner)) {
+        double most = peer_steps * sy_guard_trusted_speed(&claims->roster->guard->learners[learner], trust);
+        double times = EARNED_TRUSTED * (peer_steps > 0 ? fmin(most / DL_MAX(facts->steps, 1u), 1) : 1);
+        earn(claims, m, SY_CLAIM_TOKENS, times * (double)facts->tokens);
+        earn(claims, m, SY_CLAIM_STEPS, times * facts->steps);
+    } else if (trust != DL_TRUST_OPEN && look_at_others(claims, m, SY_CLAIM_TOKENS).count <= 1) {
+        earn(claims, m, SY_CLAIM_TOKENS, tokens_beside_one_peer(claims, m, facts));
     }
-}
-
-void sy_claims_merged(struct sy_claims *claims, uint32_t m, const struct dl_push_facts *facts)
-{
-    struct others others = look_at_others(claims, m, SY_CLAIM_TOKENS);
-    tell_of_speed(claims, m, &others);
-    if (others.count <= 1 && claims->shard->spec->sync.trust != DL_TRUST_OPEN) {
-        earn(claims, m, facts);
-    }
-    struct sy_account *account = &claims->accounts[learner_of(claims, m)];
+    struct sy_account *account = &claims->accounts[learner];
     account->step_tokens = (double)facts->tokens / DL_MAX(facts->steps, 1u);
     account->weighed = DL_MIN(account->weighed + 1, (uint32_t)WEIGHED_MAX);
     account->lightness += (1 / weight_of(facts) - account->lightness) / account->weighed;
@@ -306,8 +296,7 @@ void sy_claims_join(struct sy_claims *claims, uint32_t m)
                              .since_ns = claims->shard->now_ns,
                              .weighed = account->weighed,
                              .lightness = account->lightness,
-                             .step_tokens = account->step_tokens,
-                             .is_told_of = account->is_told_of};
+                             .step_tokens = account->step_tokens};
     for (int kind = 0; kind < SY_CLAIM_KINDS && account->is_open; kind++) {
         struct others others = look_at_others(claims, m, (enum sy_claim_kind)kind);
         uint64_t most = at_once(claims, (enum sy_claim_kind)kind);

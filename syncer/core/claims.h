@@ -7,6 +7,8 @@
  * A learner with more ranks than the others takes larger steps, and its pushes are hardly longer for that. So the size
  * of the steps in its merged pushes earns speed too.
  *
+ * A trusted learner counts by the work that its merged pushes report, however far that is beyond the others'.
+ *
  * A peer that stalls or slows down takes nothing back from the others: it keeps the speed that it has shown. A single
  * peer is no majority, so beside one, merged pushes can vouch for tokens instead, however slow that peer seems.
  *
@@ -22,12 +24,11 @@ struct sy_account { /* What was believed of a learner id: `counted` since `since
     bool is_open;
     int64_t since_ns;
     uint64_t counted[SY_CLAIM_KINDS];
-    int64_t counted_ns; /* When `counted` last grew. */
-    double earned;      /* Tokens that merged pushes have vouched for while it had at most one peer. */
+    int64_t counted_ns;            /* When `counted` last grew. */
+    double earned[SY_CLAIM_KINDS]; /* What merged pushes have vouched for. */
     uint32_t weighed;
     double lightness;   /* The mean of 1 / weight over its last `weighed` merged pushes. */
     double step_tokens; /* Tokens per step in its last merged push. */
-    bool is_told_of;    /* The log has said that the learner counts as slower than it is. */
 };
 
 struct sy_counted { /* What counts of one incarnation. */
@@ -56,7 +57,8 @@ void sy_claims_train(struct sy_claims *claims, uint32_t m); /* It has every frag
 uint64_t sy_claims_count_tokens(struct sy_claims *claims, uint32_t m, uint64_t tokens);
 uint64_t sy_claims_count_steps(struct sy_claims *claims, uint32_t m, uint64_t step);
 uint64_t sy_claims_believable_tokens(const struct sy_claims *claims, uint32_t m);
-void sy_claims_merged(struct sy_claims *claims, uint32_t m, const struct dl_push_facts *facts);
+/* `peer_steps` is as in sy_candidate. */
+void sy_claims_merged(struct sy_claims *claims, uint32_t m, const struct dl_push_facts *facts, uint32_t peer_steps);
 /* A push's weight relative to the others' usual ones. `count` comes from sy_claims_sort_weights, whose result lies in
  * the scratch array. */
 uint32_t sy_claims_sort_weights(const struct sy_claims *claims);

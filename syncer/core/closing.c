@@ -6,6 +6,7 @@
 #include "common/mem.h"
 #include "syncer/core/grace.h"
 #include "syncer/core/judge.h"
+#include "syncer/core/judge_influence.h"
 
 /* In warm-up the need falls to what can still come, and after the stall bound to the plain quorum. */
 static uint32_t need_now(const struct sy_core *core, const struct sy_round *round)
@@ -105,6 +106,7 @@ static void close_round(struct sy_core *core, uint32_t local)
     }
     sy_judge_merged(core, local);
     gather(core, local);
+    sy_influence_count(core, local);
     sy_exchange_close(&core->exchange, local);
     for (uint32_t k = 0; k < round->participant_count; k++) {
         sy_lease_count(&core->leases, &round->participants[k]);

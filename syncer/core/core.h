@@ -123,6 +123,7 @@ struct sy_core_config {
     const char *site;           /* The zone that it runs in. Empty: unknown. NULL: there are no zones. */
     bool was_rolled_back;       /* A rollback or a restore has discarded training that learners may still hold. */
     bool allows_different_data; /* False in jobs that began before 0.4.0, which check every learner's direction. */
+    bool limits_all_weights;    /* The job began before 0.7.0. Only merge rules 1 and 2 need this to tell. */
     /* Chooses the elements that directions are sketched by, where none was restored: random, and told to nobody. */
     uint64_t seed;
     /* In a job of three learners or more, the first state waits so long for a second learner: the first one may have
@@ -336,6 +337,8 @@ enum sy_dissent sy_core_dissent(const struct sy_core *core, uint32_t member);
 struct dl_zones;
 void sy_core_on_zones(struct sy_core *core, int64_t now_ns, const struct dl_zones *zones);
 bool sy_core_is_job_billed(const struct sy_core *core); /* Some shard's traffic crosses zones or sites. */
+/* Fills `text`, if it is empty and the guard's limits have long held a learner back. */
+void sy_core_limit_warning(const struct sy_core *core, char *text, size_t size);
 /* So many learners are wanted from now on (at most learners.max): a quorum in percent follows, as does goodput. */
 void sy_core_on_scale(struct sy_core *core, int64_t now_ns, uint32_t learners);
 /* Ask everyone to stop: SUCCEEDED and REQUESTED merge once more first (bounded by
@@ -393,6 +396,7 @@ struct sy_member_view {
     bool holds_state, lacks_state;       /* See peers_state.h. */
     bool is_paused;                      /* It takes no steps, whether it has declared that or not. */
     uint64_t tokens_merged, tokens_lost; /* Means over the fragments. The rest of `tokens` is still pending. */
+    double weight_share;                 /* Its share of the weight in recent merges; NaN: there were none. */
     double up_bytes_per_second, down_bytes_per_second, rtt_seconds; /* 0: unknown. */
     double needed_bytes_per_second; /* The bandwidth that would carry sync.interval; 0: unknown. */
     bool link_too_slow;             /* Its link cannot carry the job. */

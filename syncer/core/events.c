@@ -128,8 +128,7 @@ void sy_core_on_write(struct sy_core *core, uint64_t bytes, int64_t ns)
 
 void sy_core_on_cpu(struct sy_core *core, struct sy_cpu_use use)
 {
-    uint32_t interval_max =
-        (uint32_t)(SY_SLOWEST_INTERVALS * core->shard.spec->sync.interval * fmax(round(core->links.speedup), 1));
+    uint32_t interval_max = (uint32_t)sy_links_longest_interval(&core->links);
     sy_load_cpu(&core->links.load, use, core->links.tuning.interval, interval_max, core->links.work.step_seconds);
 }
 

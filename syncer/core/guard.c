@@ -1,6 +1,7 @@
 /* Judges the length and the direction of pushes (guard.h). */
 #include "syncer/core/guard.h"
 
+#include <float.h>
 #include <math.h>
 #include <stdlib.h>
 #include <string.h>
@@ -30,8 +31,9 @@
  * times the weight one of them doubled it. */
 #define SPEED_AT_ONCE 4.0
 #define SPEED_MAX 8.0
-#define SPEED_MAX_FULL 64.0 /* With sync.trust full. */
+#define SPEED_MAX_FULL 64.0 /* For trusted learners. */
 #define WEIGHT_MAX 1.5      /* As heavy as so many other pushes one may be, unless sync.trust is full. */
+#define TRIMMED_FAULTY 0.5  /* A push that loses more of its length is not explained by a larger batch. */
 /* From one push to the next, a learner's pushes may become so many times as long, and its speed as high. A push of n
  * times the steps is at least about sqrt(n) times as long, so the speed is at most about the square of the length. */
 #define GROWTH 2.0
@@ -96,6 +98,17 @@ double sy_guard_speed(const struct sy_guard_learner *who, enum dl_trust trust)
     return sy_guard_limit_speed(who, trust, fmax(REACH_NOISE * reach * reach, SY_SPEED_LEAST));
 }
 
+double sy_guard_trusted_speed(const struct sy_guard_learner *who, enum dl_trust trust)
+{
+    return who->distrusted && trust != DL_TRUST_FULL ? SPEED_MAX : SPEED_MAX_FULL;
+}
+
+/* Whether the push counts by the work that it reports. Call it again once `trimmed` is set. */
+static bool counts_in_full(const struct sy_guard *guard, const struct sy_candidate *push)
+{
+    return push->is_trusted && !guard->learners[push->learner].distrusted && push->trimmed <= TRIMMED_FAULTY;
+}
+
 /* The speed by which its next push is judged. */
 static double speed_of(const struct sy_guard *guard, enum dl_trust trust, const struct sy_candidate *push)
 {
@@ -106,7 +119,8 @@ static double speed_of(const struct sy_guard *guard, enum dl_trust trust, const 
 
 static double believed_steps(const struct sy_guard *guard, enum dl_trust trust, const struct sy_candidate *push)
 {
-    double most = push->peer_steps > 0 ? speed_of(guard, trust, push) * push->peer_steps : push->steps;
+    double speed = counts_in_full(guard, push) ? SPEED_MAX_FULL : speed_of(guard, trust, push);
+    double most = push->peer_steps > 0 ? speed * push->peer_steps : push->steps;
     return fmax(fmin(push->steps, most), 1);
 }
 
@@ -127,6 +141,12 @@ static struct usual usual_before(const struct sy_guard_fragment *before)
     return (struct usual){sy_median(norms, known), sy_median(paces, known)};
 }
 
+/* The first lengths are all that later ones are held against, so what was cut off does not count. */
+static double remembered_norm(const struct sy_guard_fragment *after, const struct sy_candidate *push)
+{
+    return push->norm * (after->lengths < SY_GUARD_PUSHES || push->is_outlier ? 1 - push->trimmed : 1);
+}
+
 /* However often a learner pushes, no more than PUSHES_EACH of its pushes say what is usual: the newest takes the place
  * of its oldest, or of the oldest of all. */
 static void remember_length(struct sy_guard_fragment *after, const struct sy_candidate *push)
@@ -141,8 +161,7 @@ static void remember_length(struct sy_guard_fragment *after, const struct sy_can
             count++;
         }
     }
-    /* The first lengths are all that later ones are held against, so what was cut off does not count. */
-    double norm = push->norm * (after->lengths < SY_GUARD_PUSHES || push->is_outlier ? 1 - push->trimmed : 1);
+    double norm = remembered_norm(after, push);
     *(count >= PUSHES_EACH ? own : oldest) = (struct sy_guard_length){
         .number = ++after->lengths, .learner = push->learner, .norm = norm, .pace = norm / push->believed};
 }
@@ -287,14 +306,7 @@ static void clip_for_momentum(const struct sy_guard *guard, const struct baselin
 /* While a learner is away, the others can converge on their own data, and the baseline falls with their norms. */
 static bool is_like_its_own(const struct sy_guard_fragment *before, const struct sy_candidate *push, double norm_limit)
 {
-    double norms[SY_GUARD_PUSHES] = {0};
-    uint32_t count = 0;
-    for (uint32_t i = 0; i < SY_GUARD_PUSHES; i++) {
-        if (before->length[i].number > 0 && before->length[i].learner == push->learner) {
-            norms[count++] = before->length[i].norm;
-        }
-    }
-    return push->norm <= norm_limit * fmin(sy_median(norms, count), before->peak);
+    return push->norm <= norm_limit * fmin((double)before->votes[push->learner].usual, before->peak);
 }
 
 /* Somebody has to be the first to push after a shared change. So an outlier of a size that training can produce is only
@@ -314,7 +326,7 @@ static void judge_length(struct sy_guard *guard, uint32_t fragment, struct sy_ca
     state->peak = fmax(state->peak, base.usual.norm);
     for (uint32_t i = 0; i < count; i++) {
         enum sy_norm_class norm_class = clip(guard, &base, sync->merge.norm_limit, &pushes[i]);
-        if (sync->rule >= DL_RULE_ORTHOGONAL && sync->trust != DL_TRUST_FULL) {
+        if (sync->rule >= DL_RULE_ORTHOGONAL && sync->trust != DL_TRUST_FULL && !counts_in_full(guard, &pushes[i])) {
             clip_for_momentum(guard, &base, &pushes[i]);
         }
         pushes[i].is_outlier = norm_class == SY_NORM_OUTLIER;
@@ -343,6 +355,9 @@ static void bound_weights(const struct sy_guard *guard, struct sy_candidate *pus
     double weight = sy_median(weights, taken);
     for (uint32_t i = 0; i < count && count > 1 && weight > 0; i++) {
         struct sy_candidate *push = &pushes[i];
+        if (counts_in_full(guard, push)) {
+            continue;
+        }
         /* Liars can be most of a small round, but not of all learners. */
         bool is_known = sync->merge.weighting == DL_WEIGHT_TOKENS && push->share > 0 && isfinite(push->share);
         double usual_weight = is_known ? fmin(weight, push->weight / push->share) : weight;
@@ -629,6 +644,11 @@ void sy_guard_remember(struct sy_guard *guard, uint32_t fragment, const struct s
     /* A large round fills the places there are with pushes from all over it. */
     uint32_t lengths = DL_MIN(count, (uint32_t)SY_GUARD_PUSHES),
              directions = DL_MIN(count, (uint32_t)SY_GUARD_DIRECTIONS);
+    for (uint32_t i = 0; i < count; i++) {
+        float *usual = &after->votes[pushes[i].learner].usual;
+        float norm = (float)fmin(remembered_norm(after, &pushes[i]), FLT_MAX);
+        *usual += pushes[i].is_excused ? 0 : (norm - *usual) / (*usual > 0 ? PUSHES_EACH : 1);
+    }
     for (uint32_t i = 0; i < lengths; i++) {
         const struct sy_candidate *push = &pushes[(uint64_t)i * count / lengths];
         if (!push->is_excused) { /* Its clipped norm would replace those that excuse it. */

@@ -6,6 +6,9 @@
  * long, and then decide everything with one push. When most learners' norms rise together, the baseline follows at
  * once (guard_vote.h).
  *
+ * Those limits would also hold a strong learner to its weak peers. So a trusted one counts by the work that it reports,
+ * as long as its pushes look healthy: they neither oppose the others' nor are far longer than their steps explain.
+ *
  * Direction: learners that train the same model on like data agree, a little in each push and surely over many. A
  * push's direction is sketched by SY_DIRECTION of its elements, and the running mean of its cosine with those of the
  * others says whether a learner pulls with them. One that pulls the other way, or nowhere, is refused until it agrees
@@ -61,6 +64,7 @@ struct sy_guard_vote {
     uint64_t suspect_since; /* `number` of the last push that `outliers` counts. */
     double norm, pace;
     double burst;     /* Decaying maximum of its isolated large norms, as rarely used experts cause them. */
+    float usual;      /* Running mean of its merged norms, which others cannot displace; 0: unknown. */
     uint8_t outliers; /* Consecutive outliers; saturates. */
     bool is_large;
 };
@@ -116,6 +120,7 @@ struct sy_candidate { /* A push of a round that is about to close. */
     bool is_late;    /* Its base is several versions old, so it need not agree with fresh pushes. */
     bool has_missed; /* The fragment's previous round merged nothing of this learner. */
     bool is_exempt;  /* Its direction alone does not refuse it. */
+    bool is_trusted; /* It counts by the work that it reports. */
     /* The judgement. */
     enum sy_guard_finding { SY_GUARD_FINE, SY_GUARD_TOO_LONG, SY_GUARD_AGAINST } finding;
     double believed;  /* Steps that it is believed to have made. */
@@ -143,6 +148,8 @@ void sy_guard_judge(struct sy_guard *guard, uint32_t fragment, struct sy_candida
                     const bool is_present[DL_SPEC_LEARNERS_MAX], const struct dl_sync_spec *sync);
 /* How many times as many steps as the others a learner is believed to make, by its merged pushes. */
 double sy_guard_speed(const struct sy_guard_learner *who, enum dl_trust trust);
+/* The most that is believed of a trusted learner's speed. */
+double sy_guard_trusted_speed(const struct sy_guard_learner *who, enum dl_trust trust);
 /* `speed`, as far as any learner with so many merged pushes is believed. */
 double sy_guard_limit_speed(const struct sy_guard_learner *who, enum dl_trust trust, double speed);
 /* Whether its next push may be in a site's sum. A refused learner can only be cleared by pushes of its own. */
@@ -159,9 +166,11 @@ void sy_guard_remember(struct sy_guard *guard, uint32_t fragment, const struct s
 #define SY_GUARD_HISTORY_BYTES (12 + 28 * SY_GUARD_PUSHES + (4 + SY_DIRECTION) * SY_GUARD_DIRECTIONS)
 #define SY_GUARD_VOTES_HEAD_BYTES 24
 #define SY_GUARD_VOTE_BYTES 44
+#define SY_GUARD_USUALS_PER_RECORD 7
+#define SY_GUARD_RECORDS_MAX (DL_SPEC_LEARNERS_MAX + DL_SPEC_LEARNERS_MAX / SY_GUARD_USUALS_PER_RECORD + 1)
 #define SY_GUARD_LEARNER_BYTES 40
 #define SY_GUARD_FRAGMENT_BYTES                                                                                        \
-    (SY_GUARD_HISTORY_BYTES + SY_GUARD_VOTES_HEAD_BYTES + SY_GUARD_VOTE_BYTES * DL_SPEC_LEARNERS_MAX)
+    (SY_GUARD_HISTORY_BYTES + SY_GUARD_VOTES_HEAD_BYTES + SY_GUARD_VOTE_BYTES * SY_GUARD_RECORDS_MAX)
 #define SY_GUARD_BYTES_MAX SY_GUARD_FRAGMENT_BYTES /* The learners' part is smaller. */
 size_t sy_guard_save(const struct sy_guard *guard, uint32_t fragment, uint8_t *out);
 /* False: the bytes are none of ours, and nothing is changed. */

@@ -2,6 +2,7 @@
  *
  *   learners   the sketch seed, then one record per learner; the record with id FROZEN_ID holds the frozen digest
  *   fragment   the history of norms and directions, then peak norm, vote counter, token count and the votes
+ *              Records with id USUALS_ID follow, each with several learners' usual norms. Older programs skip them.
  *
  * State format 4 has no FROZEN_ID record, and its fragments end after the history. Both still restore. */
 #include <string.h>
@@ -11,6 +12,8 @@
 #include "syncer/core/guard.h"
 
 #define FROZEN_ID UINT32_MAX
+#define USUALS_ID UINT16_MAX
+#define USUAL_BYTES 6 /* A learner id and a float32. A norm of 0 marks an unused place. */
 
 static uint8_t *put_real(uint8_t *at, double value)
 {
@@ -77,6 +80,27 @@ static uint8_t *save_votes(const struct sy_guard *guard, const struct sy_guard_f
     return at;
 }
 
+static uint8_t *save_usuals(const struct sy_guard *guard, const struct sy_guard_fragment *from, uint8_t *at)
+{
+    for (uint32_t id = 0, count = 0; id < guard->voter_ids; id++) {
+        if (from->votes[id].usual <= 0) {
+            continue;
+        }
+        size_t place = count++ % SY_GUARD_USUALS_PER_RECORD;
+        if (place == 0) {
+            memset(at, 0, SY_GUARD_VOTE_BYTES);
+            dl_le_put(at, USUALS_ID, 2);
+            at += SY_GUARD_VOTE_BYTES;
+        }
+        uint8_t *entry = at - SY_GUARD_VOTE_BYTES + 2 + place * USUAL_BYTES;
+        uint32_t bits;
+        memcpy(&bits, &from->votes[id].usual, sizeof bits);
+        dl_le_put(entry, id, 2);
+        dl_le_put(entry + 2, bits, 4);
+    }
+    return at;
+}
+
 size_t sy_guard_save(const struct sy_guard *guard, uint32_t fragment, uint8_t *out)
 {
     if (fragment == SY_GUARD_LEARNERS) {
@@ -96,7 +120,7 @@ size_t sy_guard_save(const struct sy_guard *guard, uint32_t fragment, uint8_t *o
         memcpy(at + 4, from->direction[i].values, SY_DIRECTION);
         at += 4 + SY_DIRECTION;
     }
-    return (size_t)(save_votes(guard, from, at) - out);
+    return (size_t)(save_usuals(guard, from, save_votes(guard, from, at)) - out);
 }
 
 static bool restore_learners(struct sy_guard *guard, const uint8_t *bytes, size_t size)
@@ -123,6 +147,29 @@ static bool restore_learners(struct sy_guard *guard, const uint8_t *bytes, size_
     return true;
 }
 
+static void restore_usuals(struct sy_guard_fragment *to, const uint8_t *record)
+{
+    for (const uint8_t *entry = record + 2; entry < record + SY_GUARD_VOTE_BYTES; entry += USUAL_BYTES) {
+        uint32_t id = (uint32_t)dl_le_get(entry, 2), bits = (uint32_t)dl_le_get(entry + 2, 4);
+        if (id < DL_SPEC_LEARNERS_MAX && bits != 0) {
+            memcpy(&to->votes[id].usual, &bits, sizeof bits);
+        }
+    }
+}
+
+/* Earlier versions stored no usual norms. The history has some, and a vote that was no outlier stands for one. */
+static void infer_usuals(struct sy_guard_fragment *to)
+{
+    for (const struct sy_guard_length *one = to->length; one < to->length + SY_GUARD_PUSHES; one++) {
+        if (one->number > 0 && one->learner < DL_SPEC_LEARNERS_MAX) {
+            to->votes[one->learner].usual = (float)one->norm;
+        }
+    }
+    for (struct sy_guard_vote *vote = to->votes; vote < to->votes + DL_SPEC_LEARNERS_MAX; vote++) {
+        vote->usual = vote->usual > 0 || vote->outliers > 0 ? vote->usual : (float)vote->norm;
+    }
+}
+
 static void restore_votes(struct sy_guard *guard, struct sy_guard_fragment *to, const uint8_t *at, const uint8_t *end)
 {
     to->peak = get_real(at);
@@ -139,6 +186,8 @@ static void restore_votes(struct sy_guard *guard, struct sy_guard_fragment *to, 
                                                    .pace = get_real(at + 28),
                                                    .burst = get_real(at + 36)};
             guard->voter_ids = DL_MAX(guard->voter_ids, id + 1);
+        } else if (id == USUALS_ID) {
+            restore_usuals(to, at);
         }
     }
 }
@@ -169,6 +218,9 @@ bool sy_guard_restore(struct sy_guard *guard, uint32_t fragment, const uint8_t *
     }
     if (has_votes) {
         restore_votes(guard, to, at, bytes + size);
+    }
+    if (size < head + SY_GUARD_VOTE_BYTES || dl_le_get(bytes + size - SY_GUARD_VOTE_BYTES, 2) != USUALS_ID) {
+        infer_usuals(to);
     }
     return true;
 }

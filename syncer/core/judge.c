@@ -27,6 +27,17 @@ bool sy_judge_is_exempt(const struct sy_core *core, uint32_t m)
     return core->allows_different_data && sy_is_trusted(&core->roster, core->roster.members[m].learner);
 }
 
+bool sy_judge_has_trusted_weights(const struct sy_core *core)
+{
+    enum dl_merge_rule rule = core->shard.spec->sync.rule;
+    return rule < DL_RULE_ORTHOGONAL ? !core->limits_all_weights : rule >= DL_RULE_TRUSTING;
+}
+
+bool sy_judge_weighs_by_work(const struct sy_core *core, uint32_t m)
+{
+    return sy_judge_has_trusted_weights(core) && sy_is_trusted(&core->roster, core->roster.members[m].learner);
+}
+
 enum sy_dissent sy_core_dissent(const struct sy_core *core, uint32_t m)
 {
     if (!sy_is_learner(&core->roster.members[m]) || core->conduct[m].dissent_shown == 0) {
@@ -85,6 +96,7 @@ static struct sy_candidate candidate_of(const struct sy_core *core, uint32_t loc
                                  .is_late = push->facts.base_version + late_versions <= version,
                                  .has_missed = sy_cycle_of(&core->exchange, local, m)->merged_into < version,
                                  .is_exempt = sy_judge_is_exempt(core, m),
+                                 .is_trusted = sy_judge_weighs_by_work(core, m),
                                  .is_known = push->is_judged};
 }
 
@@ -211,7 +223,8 @@ void sy_judge_merged(struct sy_core *core, uint32_t local)
     sy_guard_remember(&core->guard, local, core->candidates, core->candidate_count);
     for (uint32_t i = 0; i < core->candidate_count; i++) {
         const struct sy_candidate *push = &core->candidates[i];
-        sy_claims_merged(&core->claims, push->member, &core->rounds.at[local].answers[push->member].push.facts);
+        sy_claims_merged(&core->claims, push->member, &core->rounds.at[local].answers[push->member].push.facts,
+                         push->peer_steps);
         sy_nans_merged(&core->losses.nans, &core->roster, push->member);
         sy_admission_merged(core, push->learner);
         steps = DL_MAX(steps, push->steps);

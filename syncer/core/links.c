@@ -240,6 +240,13 @@ double sy_links_delivery_seconds(const struct sy_links *links, uint32_t m)
     return DELIVERY_MARGIN * (double)(links->work.elements * sizeof(float)) / fmax(rate, least);
 }
 
+/* A fast minority shortens the steps that the interval counts, but not the time for which the others' work keeps. */
+double sy_links_longest_interval(const struct sy_links *links)
+{
+    return SY_SLOWEST_INTERVALS * links->shard->spec->sync.interval *
+           (links->speedup > ABOUT_AS_FAST ? links->speedup : 1);
+}
+
 /* --- plans --- */
 
 static void adopt_plan(struct sy_links *links, uint32_t m, const struct sy_link_plan *plan)
@@ -249,6 +256,7 @@ static void adopt_plan(struct sy_links *links, uint32_t m, const struct sy_link_
     struct sy_member_link *link = &links->members[m];
     link->plan = *plan;
     link->plan.is_too_slow &= member->trained && links->reports->members[m].step_seconds > 0;
+    link->plan.is_too_slow &= !shard->spec->sync.tuned.interval || plan->steps > sy_links_longest_interval(links);
     if (link->plan.is_too_slow && shard->now_ns >= link->warning_ns) {
         link->warning_ns = shard->now_ns + sy_ns(WARNING_SECONDS);
         sy_queue_note(shard->queue, true,
@@ -432,9 +440,9 @@ static bool take_mirror(struct sy_links *links, const struct group *group, uint3
 }
 
 /* A link that cannot carry every delta at the job's interval would fall behind the stream for good, and then get whole
- * versions. So it gets a mirror after all, if one fits and slow links are few, or else that of a faster link. More would
- * make memory grow with the fleet, so the interval waits for the other links, joiners too, if that lets them follow.
- * Returns whether to plan again. */
+ * versions. So it gets a mirror after all, if one fits and slow links are few, or else that of a faster link. More
+ * would make memory grow with the fleet, so the interval waits for the other links, joiners too, if that lets them
+ * follow. Returns whether to plan again. */
 static bool add_mirrors(struct sy_links *links, const struct group *group, uint32_t interval)
 {
     uint64_t mirrors = count_mirrors(links), slow = 0;
@@ -451,7 +459,7 @@ static bool add_mirrors(struct sy_links *links, const struct group *group, uint3
     }
     const struct dl_sync_spec *sync = &links->shard->spec->sync;
     bool is_majority = 2 * slow > links->roster->connected && sync->tuned.interval;
-    double longest = fmax((is_majority ? SY_SLOWEST_INTERVALS : 1) * sync->interval, interval);
+    double longest = fmax(is_majority ? sy_links_longest_interval(links) : sync->interval, interval);
     bool is_added = false;
     for (uint32_t i = 0; i < group->count; i++) {
         uint32_t k = group->by_need[i], m = group->members[k], sharers = group->sharers[k];

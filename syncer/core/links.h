@@ -75,6 +75,7 @@ void sy_links_tune(struct sy_links *links, uint32_t interval, double sync_second
 /* How long a lost learner keeps its data leases and its mirror, and with them its work. SY_NO_MEMBER is allowed. */
 int64_t sy_links_outage_ns(const struct sy_links *links, uint32_t m);
 bool sy_links_has_mirror(const struct sy_links *links, uint32_t m);
+double sy_links_longest_interval(const struct sy_links *links); /* At which links or the CPU still carry the job. */
 /* The longest that sending the exact model to this member may take. */
 double sy_links_delivery_seconds(const struct sy_links *links, uint32_t m);
 

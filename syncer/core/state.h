@@ -15,7 +15,15 @@
 #include "syncer/core/warmup.h"
 #include "syncer/core/work.h"
 
+struct sy_influence { /* Running means; see judge_influence.h. */
+    double weight_share;
+    double kept; /* The share of its pushes' effect that the guard leaves, over so many `pushes`. */
+    uint32_t pushes;
+    bool is_held_back, is_logged;
+};
+
 struct sy_conduct { /* How a member's pushes have fared. */
+    struct sy_influence influence;
     uint64_t refused;
     uint8_t refused_as;                           /* The enum dl_verdict of the last refusal. */
     uint8_t dissents;                             /* Consecutive pushes that failed the direction check; saturates. */
@@ -47,7 +55,7 @@ struct sy_core {
     uint64_t epoch;
     uint32_t term;
     bool was_rolled_back;
-    bool allows_different_data;
+    bool allows_different_data, limits_all_weights;
     uint64_t step_tokens; /* Tokens of one step of all learners, as the job began. */
     uint8_t step_scale;   /* See sy_core_step_scale; 0: not known yet. */
     void *memory;         /* Holds all arrays. */
@@ -78,6 +86,7 @@ struct sy_core {
     struct sy_conduct *conduct;      /* By member. */
     struct sy_candidate *candidates; /* The pushes of a round that closes; after sy_judge those that passed. */
     uint32_t candidate_count;
+    uint32_t weighed_rounds; /* The rounds that the members' weight shares cover. */
     struct sy_seed seed;
     struct sy_finish finish;
 };

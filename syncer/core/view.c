@@ -51,6 +51,7 @@ bool sy_core_member(const struct sy_core *core, uint32_t m, struct sy_member_vie
         .refused_total = core->conduct[m].refused,
         .refused_as = core->conduct[m].refused_as,
         .agreement = core->guard.learners[member->learner].agreement,
+        .weight_share = core->weighed_rounds > 0 ? core->conduct[m].influence.weight_share : NAN,
         .waited_ns = report->waited_ns,
         .trains = sy_is_training(member),
         .serves = peer->address[0] != 0,

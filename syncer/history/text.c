@@ -16,6 +16,7 @@ static const struct dl_record_field track_record = DL_TABLE(
     DL_VALUE("tokensPerSecond", now.tokens_per_second),
     DL_VALUE("loss", now.loss, .preset = NAN),
     DL_VALUE("mergedShare", now.merged_share, .preset = NAN),
+    DL_VALUE("weightShare", now.weight_share, .preset = NAN),
     DL_VALUE("step", now.step), DL_VALUE("tokens", tokens), DL_VALUE("merged", merged), DL_VALUE("refused", refused),
     /* The part of its present process in these: a restarted syncer goes on counting from there. */
     DL_GROUP("process", DL_FIELDS(DL_VALUE("born", now.born), DL_VALUE("tokens", now.tokens),

@@ -107,6 +107,9 @@ static void plan_slices(struct sy_merge *merge, const struct dl_sync_spec *sync,
 {
     const struct dl_fragment *fragment = &merge->layout->fragments[job->fragment];
     uint64_t tile = 0;
+    /* The last rounds have no momentum, and take the plain mean. */
+    bool is_stretched = sync->rule >= DL_RULE_TRUSTING && job->momentum.decay > 0;
+    double stretch = is_stretched ? sy_merge_stretch(job->pushes, job->push_count) : 1;
     for (uint32_t s = 0; s < fragment->slice_count; s++) {
         const struct dl_slice *slice = &merge->layout->slices[fragment->first_slice + s];
         enum dl_tensor_role role = merge->layout->tensors[slice->tensor].role;
@@ -130,7 +133,7 @@ static void plan_slices(struct sy_merge *merge, const struct dl_sync_spec *sync,
         } else if (plan->is_rda) {
             use_direction(plan, job, s, weight_sum);
         } else {
-            use_mean(plan, job, s, weight_sum);
+            use_mean(plan, job, s, weight_sum / stretch);
         }
         tile += plan->tile_count;
     }

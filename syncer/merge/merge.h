@@ -15,7 +15,7 @@
  * "expert" in its name uses the mean if many pushes are idle in it.
  *
  * DL_RULE_ORTHOGONAL merges by the mean, and steps with the momentum of momentum.h. DL_RULE_MEASURED fits that momentum
- * to each slice first.
+ * to each slice first. DL_RULE_TRUSTING lengthens the mean if slow learners have shortened it: see sy_merge_stretch.
  *
  * Buffers are merged by other rules: see buffers.h.
  *
@@ -55,6 +55,7 @@ struct sy_push {
     enum dl_codec codec;
     const uint8_t *encoded; /* The difference, as dl_packing_of_push lays it out, with any alignment. */
     double weight;          /* Finite and not negative; see sy_merge_weight. */
+    uint32_t steps;         /* The inner steps that it covers; 0: unknown. */
     double trimmed;         /* 0 .. 1: the share of the push's length that is not merged. */
     /* One value per slice of the fragment, by dl_codec_sum_squares over its blocks; finite. */
     const double *sum_squares;
@@ -140,5 +141,10 @@ DL_MUST_CHECK enum dl_rc sy_merge_run(struct sy_merge *merge, const struct dl_sy
  * staleness), where the staleness is counted in versions. 0 when c_steps or c_tokens is 0. It does not use libm's exp,
  * so that the bits are the same everywhere. */
 double sy_merge_weight(const struct dl_sync_spec *sync, uint32_t c_steps, uint64_t c_tokens, uint64_t staleness);
+
+/* Returns the factor, from 1 to 2, that gives the mean of these pushes back what slow learners take from its length. A
+ * push of a quarter of the steps is about half as long, so without it the model would move less with each slow learner
+ * that joins. It is exactly 1 for learners of about equal speed. Some weight must be positive. */
+double sy_merge_stretch(const struct sy_push *pushes, uint32_t count);
 
 #endif

@@ -80,6 +80,7 @@ static void look_at(struct sy_server *server, uint32_t member, enum sy_span_stat
                                      .loss = (double)view.loss,
                                      .merged_share =
                                          dl_merged_share((double)view.tokens_merged, (double)view.tokens_lost),
+                                     .weight_share = view.weight_share,
                                      .state = state};
     memcpy(now.uid, view.uid, sizeof now.uid);
     snprintf(now.pool, sizeof now.pool, "%s", view.pool);

@@ -93,6 +93,7 @@ static void add_learner(const struct sy_server *server, uint32_t member, const s
         .serves = view->serves,
         .tokens_merged = (double)view->tokens_merged,
         .tokens_lost = (double)view->tokens_lost,
+        .weight_share = view->weight_share,
         .network = {.up_bytes_per_second = view->up_bytes_per_second,
                     .down_bytes_per_second = view->down_bytes_per_second,
                     .needed_bytes_per_second = view->needed_bytes_per_second,
@@ -254,6 +255,7 @@ static void write_warning(const struct sy_server *server, const struct sy_core_v
     if (out[0] == 0) {
         snprintf(out, DL_STATUS_WARNING_MAX, "%s", sy_sites_traffic_warning(server, text));
     }
+    sy_core_limit_warning(server->core, out, DL_STATUS_WARNING_MAX);
 }
 
 bool sy_status_gather(const struct sy_server *server, struct dl_job_status *status)

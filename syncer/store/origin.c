@@ -7,7 +7,8 @@
 static const char export_sql[] =
     "SELECT json_object("
     " 'meta', json((SELECT json_group_object(key, value) FROM (SELECT key, value FROM meta"
-    "  WHERE key IN ('warmup_steps', 'step_tokens', 'rolled_back', 'allows_different_data', 'abandoned_code')"
+    "  WHERE key IN ('warmup_steps', 'step_tokens', 'rolled_back', 'allows_different_data', 'abandoned_code',"
+    "  'trusted_weights')"
     "  UNION SELECT kind, '1' FROM events WHERE kind = 'rolled_back'))),"
     " 'epochs', json((SELECT json_group_array(json_array(epoch, opened_ns))"
     "  FROM (SELECT * FROM epochs ORDER BY epoch DESC LIMIT 256))),"
@@ -19,7 +20,7 @@ static const char export_sql[] =
 #define ITEM(index) "json_extract(value, '$[" #index "]')"
 static const char import_sql[] =
     "DELETE FROM epochs;"
-    "DELETE FROM meta WHERE key = 'allows_different_data' AND ?1 IS NOT NULL;"
+    "DELETE FROM meta WHERE key IN ('allows_different_data', 'trusted_weights') AND ?1 IS NOT NULL;"
     "INSERT INTO epochs SELECT " ITEM(0) ", " ITEM(
         1) ", 0 FROM json_each(?1, '$.epochs');"
            "INSERT INTO data SELECT " ITEM(0) ", " ITEM(1) ", " ITEM(2) ", " ITEM(

@@ -93,6 +93,7 @@ static void take_merged(struct sy_pipeline *pipeline, struct sy_task *task, stru
                                                .codec = input->codec,
                                                .encoded = input->encoded,
                                                .weight = input->who.weight,
+                                               .steps = input->who.facts.steps,
                                                .trimmed = input->who.trimmed,
                                                .sum_squares = input->slice_squares,
                                                .has_tail = input->has_tail,

@@ -156,11 +156,12 @@ static uint32_t count_pulls(const struct rig *rig, uint8_t flags)
     return count;
 }
 
-/* Everybody pushes in every round; learner 3 says that it makes so many steps at a time. Returns how often somebody is
- * told that it counts as less fast than it seems. */
+/* Everybody pushes in every round; learner 3 is a site's, and says that it makes so many steps at a time. Returns how
+ * often the owner is advised to trust it. */
 static uint32_t train_and_merge(struct rig *rig, uint32_t turns, uint64_t more, double norm)
 {
     uint32_t told = 0;
+    sy_core_set_remote(rig->core, 3, true);
     for (uint32_t i = 0; i < turns; i++) {
         rig->now_ns += rig->step_ns;
         for (uint32_t m = 0; m < 4; m++) {
@@ -172,7 +173,7 @@ static uint32_t train_and_merge(struct rig *rig, uint32_t turns, uint64_t more, 
             if (view.round_open) {
                 for (uint32_t m = 0; m < 4; m++) {
                     (void)rig_push(rig, m, p, view.open_round, m < 3 ? 1 : norm);
-                    told += rig_warns(rig, "set sync.trust to full") ? 1 : 0;
+                    told += rig_warns(rig, "diloco vouch") ? 1 : 0;
                 }
                 rig_tick(rig, 0);
                 rig_commit(rig, p);
@@ -186,14 +187,15 @@ static uint32_t train_and_merge(struct rig *rig, uint32_t turns, uint64_t more, 
 }
 
 /* A learner that has been merged for long is believed to be as fast as its pushes are long, and not more. In the second
- * half it may claim what it could have claimed in the first. */
+ * half it may claim what it could have claimed in the first. If it is trusted, its pushes vouch for twice 64 steps. */
 static void test_long_service_ends_no_job(void)
 {
     static const struct {
         double norm, least, most;
         enum dl_trust trust;
-    } cases[] = {
-        {1, 1, 2 * SY_SPEED_LEAST - 0.9, DL_TRUST_KNOWN}, {8, 7, 17, DL_TRUST_KNOWN}, {8, 60, 130, DL_TRUST_FULL}};
+    } cases[] = {{1, 1, 2 * SY_SPEED_LEAST - 0.9, DL_TRUST_KNOWN},
+                 {8, 7, 17, DL_TRUST_KNOWN},
+                 {8, 60, 3 * 64 + 2, DL_TRUST_FULL}};
     for (size_t i = 0; i < DL_COUNT_OF(cases); i++) {
         struct rig *rig = start(4);
         rig->spec->sync.grace.mode = DL_GRACE_FIXED; /* Rounds wait for everybody. */
@@ -202,7 +204,7 @@ static void test_long_service_ends_no_job(void)
         uint32_t told = train_and_merge(rig, 1000, i == 0 ? 1 : 64, cases[i].norm);
         uint64_t before = rig_view(rig).tokens;
         told += train_and_merge(rig, 1000, 1000, cases[i].norm);
-        CU_ASSERT_EQUAL(told, cases[i].norm > 1 && cases[i].trust == DL_TRUST_KNOWN ? 1 : 0);
+        CU_ASSERT_EQUAL(told, cases[i].trust == DL_TRUST_KNOWN ? 1 : 0);
         double own = (double)(rig_view(rig).tokens - before) / (1000 * RIG_STEP_TOKENS) - 3;
         CU_ASSERT(own >= cases[i].least && own <= cases[i].most);
         rig_free(rig);
@@ -228,6 +230,7 @@ static void test_weightless_pushes_earn_no_speed(void)
     struct rig *rig = start(4);
     rig->spec->sync.grace.mode = DL_GRACE_FIXED; /* Rounds wait for everybody. */
     rig->spec->sync.grace.max_seconds = 5;
+    sy_core_set_remote(rig->core, 3, true);
     uint64_t before = 0;
     for (uint32_t turn = 0; turn < 2000; turn++) {
         rig->now_ns += rig->step_ns;
@@ -372,11 +375,12 @@ struct uneven {
     enum dl_trust trust;
 };
 
-/* Only learner 0 pushes. Returns the tokens that count of its 4000 steps, in steps. */
+/* Only learner 0, a site's, pushes. Returns the tokens that count of its 4000 steps, in steps. */
 static double count_beside_slow_peers(const struct uneven *job, bool *is_told)
 {
     struct rig *rig = start(job->learners);
     rig->spec->sync.trust = job->trust;
+    sy_core_set_remote(rig->core, 0, true);
     uint64_t others = 0;
     for (uint32_t i = 0; i < 4000; i++) {
         const int64_t step_ns = rig->step_ns;
@@ -398,7 +402,7 @@ static double count_beside_slow_peers(const struct uneven *job, bool *is_told)
             if (view.round_open) {
                 rig->core->guard.learners[0].reach = 8; /* The pushes of a learner that is left alone look large. */
                 (void)rig_push(rig, 0, p, view.open_round, 1);
-                *is_told = *is_told || rig_warns(rig, "times as fast");
+                *is_told = *is_told || rig_warns(rig, "diloco vouch");
                 rig_tick(rig, 0);
                 rig_commit(rig, p);
                 rig_apply(rig, 0, p);

@@ -10,6 +10,7 @@
 #include "tests/unit/unit.h"
 
 #define LEARNERS 8
+#define FLEET 40 /* More learners than the history has pushes. */
 #define STEPS 8
 
 static struct world {
@@ -19,10 +20,10 @@ static struct world {
     enum dl_trust trust;
     enum dl_weighting weighting;
     enum dl_merge_rule rule;
-    struct sy_direction directions[LEARNERS];
-    struct sy_candidate pushes[LEARNERS];
-    uint32_t refused[LEARNERS], merged[LEARNERS];
-    double trimmed[LEARNERS];
+    struct sy_direction directions[FLEET];
+    struct sy_candidate pushes[FLEET];
+    uint32_t refused[FLEET], merged[FLEET];
+    double trimmed[FLEET];
 } world;
 
 static void start_with(uint32_t learners, uint32_t fragments)
@@ -426,7 +427,7 @@ static void test_a_restart_changes_nothing(void)
     train(4, 3, 0.5, 60);
     size_t bytes = sy_guard_save(&world.guard, 0, fragment[0]);
     size_t learner_bytes = sy_guard_save(&world.guard, SY_GUARD_LEARNERS, learners[0]);
-    CU_ASSERT_EQUAL(bytes, SY_GUARD_HISTORY_BYTES + SY_GUARD_VOTES_HEAD_BYTES + 4 * SY_GUARD_VOTE_BYTES);
+    CU_ASSERT_EQUAL(bytes, SY_GUARD_HISTORY_BYTES + SY_GUARD_VOTES_HEAD_BYTES + (4 + 1) * SY_GUARD_VOTE_BYTES);
     struct dl_rng rng = world.rng;
     train(4, 3, 0.5, 60);
     (void)sy_guard_save(&world.guard, 0, fragment[1]);
@@ -641,13 +642,26 @@ static void test_claimed_steps_do_not_steer_the_momentum(void)
               merged_length_of_a_fast_push(DL_RULE_ORTHOGONAL, DL_TRUST_KNOWN, true, true));
 }
 
-/* Learner 0 is away while the others converge on their data. */
+/* The syncer restarts, from its own state or from that of version 0.6.0, which ends with the votes. */
+static void restart(uint32_t learners, bool is_old)
+{
+    static uint8_t stored[SY_GUARD_FRAGMENT_BYTES];
+    size_t bytes = sy_guard_save(&world.guard, 0, stored);
+    bytes = is_old ? SY_GUARD_HISTORY_BYTES + SY_GUARD_VOTES_HEAD_BYTES + learners * SY_GUARD_VOTE_BYTES : bytes;
+    memset(world.guard.fragments, 0, sizeof *world.guard.fragments);
+    CU_ASSERT_TRUE(sy_guard_restore(&world.guard, 0, stored, bytes));
+}
+
+/* Learner 0 is away while the others converge on their data. The syncer restarts before and after its return. */
 static uint32_t refusals_after_return(uint32_t learners, bool is_exempt, double norm)
 {
     start_with(learners, 1);
     train(learners, learners, 0.5, 40);
     for (int round = 0; round < 200; round++) {
         uint32_t count = 0;
+        if (round == 50 || round == 150) {
+            restart(learners, round == 50 && learners % 2 == 0);
+        }
         world.is_present[0] = round >= 100;
         for (uint32_t id = world.is_present[0] ? 0 : 1; id < learners; id++) {
             push(count, id, 0.5, usual_norm() * (id == 0 ? norm : fmax(pow(0.9, round), 0.02)), STEPS);
@@ -660,7 +674,7 @@ static uint32_t refusals_after_return(uint32_t learners, bool is_exempt, double 
 
 static void test_a_returning_learner_is_compared_with_itself(void)
 {
-    for (uint32_t learners = 2; learners <= 4; learners++) {
+    for (uint32_t learners = 2; learners <= FLEET; learners += learners < 6 ? 1 : 11) {
         CU_ASSERT_EQUAL(refusals_after_return(learners, true, 3), 0);
         CU_ASSERT(world.trimmed[0] > 90);
         CU_ASSERT(refusals_after_return(learners, true, 100) > 90);

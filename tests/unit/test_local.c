@@ -252,9 +252,10 @@ static void test_frame_shows_the_merged_share_of_all_shards(void)
         snprintf(text, sizeof text,
                  "{\"phase\":\"Training\",\"tokensMerged\":%d,\"tokensLost\":%d,\"fragments\":[{}],"
                  "\"degraded\":\"%s\",\"warning\":\"%090d then remedy %d\",\"tuning\":{\"interval\":%d},"
-                 "\"learners\":[{\"tokensMerged\":%d,\"tokensLost\":%d,\"link\":{\"upBytesPerSecond\":%d}}]}",
-                 100 - 40 * i, 40 * i, i == 1 ? "LowMergedShare" : "", 0, i, 24 + 24 * i, 50 - 40 * i, 40 * i,
-                 2000 - 1000 * i);
+                 "\"learners\":[{\"weightShare\":0.%d,\"tokensMerged\":%d,\"tokensLost\":%d,\"link\":{"
+                 "\"upBytesPerSecond\":%d}}]}",
+                 100 - 40 * i, 40 * i, i == 1 ? "LowMergedShare" : "", 0, i, 24 + 24 * i, 3 + 2 * i, 50 - 40 * i,
+                 40 * i, 2000 - 1000 * i);
         dl_status_init(&shards[i]);
         CU_ASSERT_EQUAL_FATAL(dl_status_parse(text, strlen(text), &shards[i], NULL), DL_OK);
     }
@@ -266,7 +267,7 @@ static void test_frame_shows_the_merged_share_of_all_shards(void)
     CU_ASSERT_EQUAL_FATAL(op_view_from_status(view, &all, NULL), DL_OK);
     op_render_frame(view, &(struct op_render_options){.width = 100, .height = 24}, frame);
     CU_ASSERT(frame_has(frame, "merged 80 %"));
-    CU_ASSERT(frame_has(frame, "60 %     8.00k"));
+    CU_ASSERT(frame_has(frame, "60 %   40 %     8.00k"));
     CU_ASSERT(frame_has(frame, "remedy 1"));
     CU_ASSERT(frame_has(frame, "sync interval 48"));
     dl_status_release(&shards[0]);

@@ -55,6 +55,53 @@ static void test_each_tensor_gets_the_gain_of_its_own_spread(void)
     world_release(&world);
 }
 
+static void test_only_slow_learners_stretch_the_mean(void)
+{
+    static const struct {
+        uint32_t steps[4];
+        double weights[4], squared;
+    } rows[] = {{{8, 8, 8, 8}, {8, 8, 8, 8}, 1},        {{5, 4, 4, 4}, {5, 4, 4, 4}, 1},
+                {{8, 8, 8, 8}, {512, 8, 8, 8}, 1},   /* A larger batch. */
+                {{32, 8, 8, 8}, {8.1, 8, 8, 8}, 1},  /* A late push. */
+                {{9999, 8, 8, 8}, {12, 8, 8, 8}, 1}, /* An untrusted claim. */
+                {{2, 8, 8, 8}, {128, 8, 8, 8}, 1},   /* A slow learner with a large batch. */
+                {{8, 2, 2, 2}, {8, 2, 2, 2}, 14 / 9.5}, {{8, 2, 2, 2}, {8, 0, 0, 0}, 1}};
+    struct sy_push pushes[128];
+    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+        for (uint32_t m = 0; m < 4; m++) {
+            pushes[m] = (struct sy_push){.steps = rows[i].steps[m], .weight = rows[i].weights[m]};
+        }
+        CU_ASSERT_EQUAL(sy_merge_stretch(pushes, 4), sqrt(rows[i].squared));
+    }
+    for (uint32_t m = 0; m < 128; m++) {
+        pushes[m] = (struct sy_push){.steps = m == 5 ? 8 : 1, .weight = m == 5 ? 8 : 1};
+    }
+    CU_ASSERT_EQUAL(sy_merge_stretch(pushes, 128), 2);
+}
+
+/* Stored jobs and the last rounds take the mean as it is. */
+static void test_the_stretch_lengthens_the_step_of_new_jobs(void)
+{
+    struct world world;
+    struct sy_stream_part parts[SLICES];
+    world_init(&world);
+    merge_four(&world, parts);
+    for (uint32_t m = 0; m < 4; m++) {
+        world.pushes[m].weight = world.pushes[m].steps = m == 0 ? 8 : 2;
+    }
+    for (int i = 0; i < 4; i++) {
+        bool is_new = i % 2 == 1, is_last = i / 2 == 1;
+        world.sync.rule = is_new ? DL_RULE_DEFAULT : DL_RULE_FAITHFUL;
+        world.job.momentum = (struct sy_momentum){.decay = is_last ? 0 : 0.5};
+        CU_ASSERT_EQUAL_FATAL(sy_merge_run(world.merge, &world.sync, &world.job, &world.stats, NULL), DL_OK);
+        double mean =
+            (double)(4 * world.deltas[0][5] + world.deltas[1][5] + world.deltas[2][5] + world.deltas[3][5]) / 7;
+        CU_ASSERT_DOUBLE_EQUAL(world.theta[5] - world.theta_out[5], mean * (is_new && !is_last ? sqrt(14 / 9.5) : 1),
+                               1e-5);
+    }
+    world_release(&world);
+}
+
 static void test_a_large_slice_is_sampled_from_end_to_end(void)
 {
     const struct dl_slice slice = {.count = 10 * SY_SAMPLE_BLOCKS * DL_BLOCK};
@@ -237,18 +284,21 @@ static void test_adapters_are_no_evidence_of_pretraining(void)
     world_release(&world);
 }
 
-UNIT_MAIN(
-    "measured_rule", {"each tensor gets the gain of its own spread", test_each_tensor_gets_the_gain_of_its_own_spread},
-    {"a large slice is sampled from end to end", test_a_large_slice_is_sampled_from_end_to_end},
-    {"the sample reads all columns", test_the_sample_reads_all_columns},
-    {"matrices that are not orthogonalized keep their norm", test_matrices_that_are_not_orthogonalized_keep_their_norm},
-    {"fine-tuning gets no gain for noise", test_fine_tuning_gets_no_gain_for_noise},
-    {"the slow momentum lags by at most 100 steps more", test_the_slow_momentum_lags_by_at_most_100_steps_more},
-    {"a long run keeps its gain until five horizons before its end",
-     test_a_long_run_keeps_its_gain_until_five_horizons_before_its_end},
-    {"long intervals get up to twice the gain in long runs", test_long_intervals_get_up_to_twice_the_gain_in_long_runs},
-    {"only weights that move far are orthogonalized", test_only_weights_that_move_far_are_orthogonalized},
-    {"pretrained weights must keep moving", test_pretrained_weights_must_keep_moving},
-    {"short runs sync more often", test_short_runs_sync_more_often},
-    {"adapters are no evidence of pretraining", test_adapters_are_no_evidence_of_pretraining},
-    {"many learners sync more often", test_many_learners_sync_more_often})
+UNIT_MAIN("measured_rule", {"only slow learners stretch the mean", test_only_slow_learners_stretch_the_mean},
+          {"the stretch lengthens the step of new jobs", test_the_stretch_lengthens_the_step_of_new_jobs},
+          {"each tensor gets the gain of its own spread", test_each_tensor_gets_the_gain_of_its_own_spread},
+          {"a large slice is sampled from end to end", test_a_large_slice_is_sampled_from_end_to_end},
+          {"the sample reads all columns", test_the_sample_reads_all_columns},
+          {"matrices that are not orthogonalized keep their norm",
+           test_matrices_that_are_not_orthogonalized_keep_their_norm},
+          {"fine-tuning gets no gain for noise", test_fine_tuning_gets_no_gain_for_noise},
+          {"the slow momentum lags by at most 100 steps more", test_the_slow_momentum_lags_by_at_most_100_steps_more},
+          {"a long run keeps its gain until five horizons before its end",
+           test_a_long_run_keeps_its_gain_until_five_horizons_before_its_end},
+          {"long intervals get up to twice the gain in long runs",
+           test_long_intervals_get_up_to_twice_the_gain_in_long_runs},
+          {"only weights that move far are orthogonalized", test_only_weights_that_move_far_are_orthogonalized},
+          {"pretrained weights must keep moving", test_pretrained_weights_must_keep_moving},
+          {"short runs sync more often", test_short_runs_sync_more_often},
+          {"adapters are no evidence of pretraining", test_adapters_are_no_evidence_of_pretraining},
+          {"many learners sync more often", test_many_learners_sync_more_often})

@@ -23,8 +23,8 @@ static void test_explicit_fields_win(void)
         const char *sync;
         enum dl_merge_rule rule;
     } cases[] = {
-        {"", DL_RULE_FAITHFUL},
-        {"interval: 96, compression: int2, merge: {method: mean}", DL_RULE_FAITHFUL},
+        {"", DL_RULE_TRUSTING},
+        {"interval: 96, compression: int2, merge: {method: mean}", DL_RULE_TRUSTING},
         {"outerOptimizer: {type: sgd}", DL_RULE_IDLE_EXPERTS},
         {"merge: {method: rda}", DL_RULE_IDLE_EXPERTS},
         {"mode: synchronous", DL_RULE_IDLE_EXPERTS},
@@ -35,7 +35,7 @@ static void test_explicit_fields_win(void)
         DL_AUTO_FREE char *json = NULL;
         CU_ASSERT_EQUAL_FATAL(dl_spec_to_json(spec, &json, &err), DL_OK);
         CU_ASSERT_EQUAL_FATAL(dl_spec_parse(json, strlen(json), "again", &again, NULL, &err), DL_OK);
-        bool is_new = cases[i].rule == DL_RULE_FAITHFUL;
+        bool is_new = cases[i].rule == DL_RULE_TRUSTING;
         CU_ASSERT(spec->sync.rule == cases[i].rule && again->sync.rule == cases[i].rule);
         CU_ASSERT_EQUAL(strstr(json, DL_RULE_ANNOTATION) != NULL, is_new);
         CU_ASSERT_EQUAL(strstr(json, "\"type\":\"sgd\"") == NULL, is_new);
@@ -77,7 +77,7 @@ static void test_nesterov_gets_a_rate_for_its_momentum(void)
 static void test_a_later_rule_is_refused(void)
 {
     struct dl_err err;
-    CU_ASSERT_PTR_NULL(job(", annotations: {" DL_RULE_ANNOTATION ": '7'}", "", &err));
+    CU_ASSERT_PTR_NULL(job(", annotations: {" DL_RULE_ANNOTATION ": '8'}", "", &err));
     CU_ASSERT_PTR_NOT_NULL(strstr(err.text, "use the version that created the job"));
 }
 

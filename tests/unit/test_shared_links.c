@@ -128,21 +128,21 @@ static bool has_mirror(const struct job *job, uint32_t n)
 static void test_the_slowest_link_gets_a_mirror(void)
 {
     for (int64_t slows_at = 0; slows_at <= 200; slows_at += 200) {
-        struct job job = start("warmup: {steps: 0}", 0, false);
-        for (uint32_t n = LEARNERS - 9; n < LEARNERS - 1; n++) {
-            sim_world_set_bandwidth(job.world, n, 4 * MBIT, 4 * MBIT);
+        struct job job = start_with(LEARNERS_MAX, "warmup: {steps: 0}");
+        for (uint32_t n = 1; n < 9; n++) {
+            sim_world_set_bandwidth(job.world, n, 5 * MBIT, 5 * MBIT);
         }
         run_until(&job, slows_at);
-        sim_world_set_bandwidth(job.world, LEARNERS - 1, 0.3 * MBIT, 0.3 * MBIT);
-        run_until(&job, 1200);
+        sim_world_set_bandwidth(job.world, 0, 0.7 * MBIT, 0.7 * MBIT);
+        run_until(&job, 500);
         const struct job before = job;
-        run_until(&job, 1800);
+        run_until(&job, 800);
         uint32_t mirrors = 0;
-        for (uint32_t n = 0; n < LEARNERS; n++) {
+        for (uint32_t n = 0; n < LEARNERS_MAX; n++) {
             mirrors += has_mirror(&job, n);
-            CU_ASSERT(merged_share(&job, &before, n) > 0.7);
+            CU_ASSERT(merged_share(&job, &before, n) > 0.9);
         }
-        CU_ASSERT(has_mirror(&job, LEARNERS - 1) && mirrors <= 8 && job.view.tuning.interval < 16);
+        CU_ASSERT(has_mirror(&job, 0) && mirrors <= 8 && job.view.tuning.interval <= 12);
         end(&job);
     }
 }
@@ -166,7 +166,7 @@ static void test_links_are_planned_for_the_fastest_learners_rounds(void)
     static const struct {
         double mbit;
         uint32_t least, most; /* The interval. */
-    } rows[] = {{0, 24, 24}, {2, 64, 96}};
+    } rows[] = {{0, 20, 24}, {2, 96, 120}};
     for (size_t i = 0; i < DL_COUNT_OF(rows); i++) {
         struct job job = start("warmup: {steps: 0}", 0, false);
         sim_world_set_speed(job.world, 0, 0.25);
@@ -179,7 +179,8 @@ static void test_links_are_planned_for_the_fastest_learners_rounds(void)
         printf("interval %u ", job.view.tuning.interval);
         CU_ASSERT(job.view.tuning.interval >= rows[i].least && job.view.tuning.interval <= rows[i].most);
         for (uint32_t n = 0; n < LEARNERS; n++) {
-            CU_ASSERT(merged_share(&job, &before, n) > 0.9);
+            CU_ASSERT(merged_share(&job, &before, n) > 0.9 && !job.members[n].link_too_slow);
+            CU_ASSERT(job.members[n].pushes_merged - before.members[n].pushes_merged > 4 * 20);
         }
         end(&job);
     }

@@ -42,11 +42,11 @@ static void limit(struct job *job, uint32_t slow, double up_mbit, double down_mb
 }
 
 /* A job of 800 steps per learner. */
-static struct job start(const char *sync, uint64_t old_learners)
+static struct job start_seeded(const char *sync, uint64_t old_learners, uint64_t seed)
 {
     struct job job = {.spec = parse(sync)};
     struct sim_config config = {
-        .seed = 1, .spec = job.spec, .step_tokens = 128, .old_learners = old_learners, .is_prediction = true};
+        .seed = seed, .spec = job.spec, .step_tokens = 128, .old_learners = old_learners, .is_prediction = true};
     sim_faults_none(&config.faults);
     config.faults.step_seconds = 0.5;
     config.faults.step_jitter = 0.02;
@@ -54,6 +54,11 @@ static struct job start(const char *sync, uint64_t old_learners)
     struct dl_err err;
     CU_ASSERT_EQUAL_FATAL(sim_world_new(&config, &job.world, &err), DL_OK);
     return job;
+}
+
+static struct job start(const char *sync, uint64_t old_learners)
+{
+    return start_seeded(sync, old_learners, 1);
 }
 
 static void run_until(struct job *job, int64_t seconds)
@@ -218,15 +223,20 @@ static void test_the_final_model_arrives_over_a_link_that_keeps_breaking(void)
     CU_ASSERT(finish(&job) > 0.92);
 }
 
+/* It loses one step or two in each round, as its steps happen to lie beside the others'. */
 static void test_overwritten_steps_of_an_old_learner_count_as_lost(void)
 {
-    struct job job = start("warmup: {steps: 0}", 1);
-    limit(&job, 2, 5, 5);
-    run_until(&job, 300);
-    CU_ASSERT(job.members[0].tokens_lost > job.members[0].tokens / 30);
-    CU_ASSERT(job.members[0].tokens_lost < job.members[0].tokens / 10);
-    CU_ASSERT_EQUAL(job.members[3].tokens_lost, 0);
-    CU_ASSERT(finish(&job) > 0.8); /* It also trains on while the slow learners get the final model. */
+    double merged = 0;
+    for (uint64_t seed = 1; seed <= 3; seed++) {
+        struct job job = start_seeded("warmup: {steps: 0}", 1, seed);
+        limit(&job, 2, 5, 5);
+        run_until(&job, 300);
+        CU_ASSERT(job.members[0].tokens_lost > job.members[0].tokens / 30);
+        CU_ASSERT(job.members[0].tokens_lost < job.members[0].tokens / 10);
+        CU_ASSERT_EQUAL(job.members[3].tokens_lost, 0);
+        merged += finish(&job) / 3;
+    }
+    CU_ASSERT(merged > 0.8); /* It also trains on while the slow learners get the final model. */
 }
 
 static void test_a_link_that_is_too_slow_is_told_what_it_needs(void)

@@ -11,4 +11,4 @@ def use_rule_3(ensemble):
     ensemble.signal("syncer-0", signal.SIGKILL)
     ensemble.wait_exit("syncer-0", 10, code=None)
     with contextlib.closing(sqlite3.connect(ensemble.folder / "state-0" / "tape.db")) as tape, tape:
-        tape.execute("""UPDATE specs SET spec = replace(spec, 'merge-rule":"6"', 'merge-rule":"3"')""")
+        tape.execute("""UPDATE specs SET spec = replace(spec, 'merge-rule":"7"', 'merge-rule":"3"')""")

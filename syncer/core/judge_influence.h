@@ -1,0 +1,11 @@
+/* Follows each learner's share of the merges' weight, and tells the owner when the guard's limits hold a learner back
+ * for long. The merged share cannot show that, since it counts a clipped or lightened push in full. */
+#ifndef DL_SYNCER_CORE_JUDGE_INFLUENCE_H
+#define DL_SYNCER_CORE_JUDGE_INFLUENCE_H
+
+#include "syncer/core/state.h"
+
+/* Call when a round has closed and has its participants. */
+void sy_influence_count(struct sy_core *core, uint32_t local);
+
+#endif
