@@ -1,4 +1,6 @@
 """Runs jobs under the real Volcano: admission of each learner, a reclaim, and an operator that may create no group."""
+import contextlib
+
 import test_gangs
 from lib import addons, kube
 from lib.addons import Object, applied, resource
@@ -81,9 +83,10 @@ def single_pods_run_without_the_chart_value() -> None:
 
 
 if __name__ == "__main__":
-    with addons.volcano(RECLAIMING), applied(*QUEUES):
+    # A namespace would take the exit at the end for a failure.
+    with contextlib.closing(contextlib.ExitStack()) as cleanup:
+        cleanup.enter_context(addons.volcano(RECLAIMING))
+        cleanup.enter_context(applied(*QUEUES))
         kube.set_capacity(NODES[0], SLOTS)
-        try:
-            kube.main(each_learner_is_admitted_and_reclaimed, single_pods_run_without_the_chart_value)
-        finally:
-            kube.set_capacity(NODES[0], None)
+        cleanup.callback(kube.set_capacity, NODES[0], None)
+        kube.main(each_learner_is_admitted_and_reclaimed, single_pods_run_without_the_chart_value)
