@@ -9,7 +9,6 @@
 #include "common/text/json.h"
 
 #define TEXT_MAX 4096 /* Bytes of a metadata value that are kept; some put whole training logs there. */
-#define DIMENSIONS_MAX 8
 #define VALUES_MAX (16u * DL_TENSORS_MAX)
 #define EXACT_MAX 9007199254740991.0 /* cJSON reads numbers as double. No file has that many bytes. */
 
@@ -19,35 +18,40 @@ static enum dl_rc fail(struct dl_err *err, const char *what)
     return DL_EINVAL;
 }
 
-/* Limits the tree's memory, and refuses what cJSON would cut or round: zero bytes, and numbers that are not whole. */
-static enum dl_rc check_text(const char *at, const char *end, struct dl_err *err)
+/* Limits the tree's memory, and marks what cJSON would cut or round: a zero in a string becomes U+0001, and a number
+ * that is not whole becomes -1. Both are legal in the parts of a header that nothing reads. `text` ends with a zero. */
+static enum dl_rc prepare_text(char *text, size_t size, struct dl_err *err)
 {
     bool in_string = false;
-    for (uint32_t values = 0; at < end; at++) {
-        if (in_string && ((unsigned char)*at < ' ' || (end - at >= 6 && memcmp(at, "\\u0000", 6) == 0))) {
-            return fail(err, "a string holds a bad escape or control character");
+    uint32_t values = 0;
+    for (char *at = text; at < text + size; at++) {
+        if ((unsigned char)*at < ' ' && (in_string || *at == 0)) {
+            return fail(err, "it holds a control character");
         }
-        if (!in_string && (*at == 0 || strchr("{}[]:,\"0123456789 \t\r\n", *at) == NULL)) {
-            return fail(err, "a value is no string, list, object or whole number");
+        if (in_string && strncmp(at, "\\u0000", 6) == 0) {
+            at[5] = '1';
+        }
+        size_t number = !in_string && strchr("-0123456789", *at) != NULL ? strspn(at, "-+.eE0123456789") : 0;
+        if (number > 1 && strspn(at, "0123456789") < number) {
+            memset(at, ' ', number);
+            at[0] = '-';
+            at[1] = '1';
         }
         if (!in_string && strchr("{[,", *at) != NULL && ++values > VALUES_MAX) {
             return fail(err, "it has too many values");
         }
         in_string ^= *at == '"';
-        at += *at == '\\' && at + 1 < end;
+        at += number > 0 ? number - 1 : *at == '\\' && at[1] != 0;
     }
     return in_string ? fail(err, "a string does not end") : DL_OK;
 }
 
-static enum dl_rc take_integers(const cJSON *list, uint64_t *values, uint32_t max, uint32_t *count, struct dl_err *err)
+static enum dl_rc take_integer(const cJSON *item, uint64_t *value, struct dl_err *err)
 {
-    *count = 0;
-    for (const cJSON *item = list->child; item != NULL; item = item->next) {
-        if (*count == max || !cJSON_IsNumber(item) || item->valuedouble > EXACT_MAX) {
-            return fail(err, *count == max ? "a list is too long" : "a whole number is missing or too large");
-        }
-        values[(*count)++] = (uint64_t)item->valuedouble;
+    if (!cJSON_IsNumber(item) || item->valuedouble < 0 || item->valuedouble > EXACT_MAX) {
+        return fail(err, "a whole number is missing or too large");
     }
+    *value = (uint64_t)item->valuedouble;
     return DL_OK;
 }
 
@@ -75,10 +79,22 @@ static enum dl_rc dtype_of(const char *name, const char *text, struct dl_safeten
                       name, text);
 }
 
-static bool name_is_clean(const char *name)
+/* No model has a name that is too long or unprintable. Such a tensor stays without one, and is never read. */
+static void take_name(const char *name, struct dl_tensor *tensor)
 {
-    static const char allowed[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789._/-";
-    return name[0] != 0 && name[strspn(name, allowed)] == 0;
+    size_t length = 0;
+    while ((unsigned char)name[length] >= ' ' && name[length] != 0x7f) {
+        length++;
+    }
+    if (length < sizeof tensor->name && name[length] == 0) {
+        memcpy(tensor->name, name, length + 1);
+    }
+}
+
+/* Saturates above DL_TENSOR_ELEMENTS_MAX, so that a later zero still makes a tensor empty. */
+static uint64_t times(uint64_t a, uint64_t b)
+{
+    return a != 0 && b > DL_TENSOR_ELEMENTS_MAX / a ? DL_TENSOR_ELEMENTS_MAX + 1 : a * b;
 }
 
 /* Shape times dtype must be what the offsets span; products are checked before they can overflow. */
@@ -87,10 +103,10 @@ static enum dl_rc check_size(const struct dl_tensor *tensor, const struct dl_saf
 {
     uint64_t elements = 1;
     for (uint32_t i = 0; i < tensor->rank; i++) {
-        if (tensor->shape[i] == 0 || tensor->shape[i] > DL_TENSOR_ELEMENTS_MAX / elements) {
-            return dl_err_set(err, DL_EINVAL, "safetensors: tensor %s has an empty or too large shape", tensor->name);
-        }
-        elements *= tensor->shape[i];
+        elements = times(elements, tensor->shape[i]);
+    }
+    if (elements > DL_TENSOR_ELEMENTS_MAX) {
+        return dl_err_set(err, DL_EINVAL, "safetensors: tensor %s has too large a shape", tensor->name);
     }
     uint64_t bytes = elements * entry->value_bytes;
     if (entry->end < entry->begin || entry->end > data_bytes || entry->end - entry->begin != bytes) {
@@ -105,53 +121,59 @@ static enum dl_rc check_size(const struct dl_tensor *tensor, const struct dl_saf
 /* Nothing here reads tensors of more dimensions than four: the last ones count as one. */
 static enum dl_rc take_shape(const cJSON *list, struct dl_tensor *tensor, struct dl_err *err)
 {
-    uint64_t shape[DIMENSIONS_MAX] = {0};
-    enum dl_rc rc = take_integers(list, shape, DIMENSIONS_MAX, &tensor->rank, err);
-    for (uint32_t i = DL_TENSOR_RANK_MAX; rc == DL_OK && i < tensor->rank; i++) {
-        uint64_t *last = &shape[DL_TENSOR_RANK_MAX - 1];
-        if (*last > DL_TENSOR_ELEMENTS_MAX || shape[i] > DL_TENSOR_ELEMENTS_MAX / DL_MAX(*last, UINT64_C(1))) {
-            return fail(err, "a shape is too large");
+    for (const cJSON *item = list->child; item != NULL; item = item->next) {
+        uint64_t size = 0, *last = &tensor->shape[DL_TENSOR_RANK_MAX - 1];
+        if (take_integer(item, &size, err) != DL_OK) {
+            return DL_EINVAL;
         }
-        *last *= shape[i];
+        if (tensor->rank < DL_TENSOR_RANK_MAX) {
+            tensor->shape[tensor->rank++] = size;
+        } else {
+            *last = times(*last, size);
+        }
     }
-    tensor->rank = DL_MIN(tensor->rank, (uint32_t)DL_TENSOR_RANK_MAX);
-    memcpy(tensor->shape, shape, sizeof tensor->shape);
-    return rc;
+    return DL_OK;
 }
 
-/* {"dtype": "F32", "shape": [..], "data_offsets": [begin, end]}, in any order, each once. */
+/* NULL if the key is missing or repeated. */
+static const cJSON *only_member(const cJSON *object, const char *key)
+{
+    const cJSON *found = dl_json_member(object, key);
+    for (const cJSON *other = found != NULL ? found->next : NULL; other != NULL; other = other->next) {
+        if (strcmp(other->string, key) == 0) {
+            return NULL;
+        }
+    }
+    return found;
+}
+
+/* {"dtype": "F32", "shape": [..], "data_offsets": [begin, end]}, in any order, each once. Other keys are ignored. */
 static enum dl_rc take_tensor(const cJSON *item, struct dl_tensor *tensor, struct dl_safetensors_entry *entry,
                               uint64_t data_bytes, struct dl_err *err)
 {
-    const char *dtype = dl_json_text(item, "dtype", NULL);
-    const cJSON *shape = dl_json_member(item, "shape"), *range = dl_json_member(item, "data_offsets");
-    uint64_t offsets[2] = {0};
-    uint32_t offset_count = 0;
-    if (!name_is_clean(item->string) || strlen(item->string) >= sizeof tensor->name) {
-        return fail(err, "a tensor's name is too long, or holds characters outside A-Z a-z 0-9 . _ / -");
-    }
-    memcpy(tensor->name, item->string, strlen(item->string) + 1);
-    if (dtype == NULL || !cJSON_IsArray(shape) || !cJSON_IsArray(range) || cJSON_GetArraySize(range) != 2 ||
-        cJSON_GetArraySize(item) != 3) {
-        return dl_err_set(err, DL_EINVAL, "safetensors: tensor %s is not complete, or has an unknown or repeated key",
+    const char *dtype = cJSON_GetStringValue(only_member(item, "dtype"));
+    const cJSON *shape = only_member(item, "shape"), *range = only_member(item, "data_offsets");
+    take_name(item->string, tensor);
+    if (dtype == NULL || shape == NULL || range == NULL || !cJSON_IsArray(shape) || !cJSON_IsArray(range) ||
+        cJSON_GetArraySize(range) != 2) {
+        return dl_err_set(err, DL_EINVAL, "safetensors: tensor %s is not complete, or has a repeated key",
                           tensor->name);
     }
-    if (take_shape(shape, tensor, err) != DL_OK || take_integers(range, offsets, 2, &offset_count, err) != DL_OK) {
+    if (take_shape(shape, tensor, err) != DL_OK || take_integer(range->child, &entry->begin, err) != DL_OK ||
+        take_integer(range->child->next, &entry->end, err) != DL_OK) {
         return dl_err_wrap(err, "tensor %s", tensor->name);
     }
     if (tensor->rank == 0) { /* A scalar. */
         tensor->rank = 1;
         tensor->shape[0] = 1;
     }
-    entry->begin = offsets[0];
-    entry->end = offsets[1];
     enum dl_rc rc = dtype_of(tensor->name, dtype, entry, err);
     return rc == DL_OK ? check_size(tensor, entry, data_bytes, err) : rc;
 }
 
 static enum dl_rc take_metadata(const cJSON *object, struct dl_safetensors *file, struct dl_err *err)
 {
-    if (!cJSON_IsObject(object)) {
+    if (!cJSON_IsObject(object) && !cJSON_IsNull(object)) {
         return fail(err, "__metadata__ is not an object");
     }
     for (const cJSON *item = object->child; item != NULL; item = item->next) {
@@ -180,7 +202,9 @@ static int compare_names(const void *a, const void *b, void *context)
 static int compare_offsets(const void *a, const void *b, void *context)
 {
     const struct dl_safetensors_entry *entries = context;
-    uint64_t left = entries[*(const uint32_t *)a].begin, right = entries[*(const uint32_t *)b].begin;
+    const struct dl_safetensors_entry *one = &entries[*(const uint32_t *)a], *other = &entries[*(const uint32_t *)b];
+    bool is_tie = one->begin == other->begin; /* An empty tensor comes before the one that begins at its place. */
+    uint64_t left = is_tie ? one->end : one->begin, right = is_tie ? other->end : other->begin;
     return left < right ? -1 : left > right;
 }
 
@@ -215,7 +239,8 @@ static enum dl_rc check_whole(struct dl_safetensors *file, uint64_t data_bytes, 
         qsort_r(order, file->count, sizeof *order, compare_names, file->tensors);
     }
     for (uint32_t i = 1; i < file->count; i++) {
-        if (strcmp(file->tensors[order[i - 1]].name, file->tensors[order[i]].name) == 0) {
+        if (file->tensors[order[i]].name[0] != 0 &&
+            strcmp(file->tensors[order[i - 1]].name, file->tensors[order[i]].name) == 0) {
             return dl_err_set(err, DL_EINVAL, "safetensors: tensor %s is there twice", file->tensors[order[i]].name);
         }
     }
@@ -231,7 +256,7 @@ static enum dl_rc take_header(const char *text, size_t size, struct dl_safetenso
     if (tree == NULL && errno == ENOMEM) {
         return dl_err_set(err, DL_ENOMEM, "no memory for a safetensors header of %zu bytes", size);
     }
-    while (end < text + size && *end <= ' ') {
+    while (end < text + size && (unsigned char)*end <= ' ') {
         end++;
     }
     if (tree == NULL || !cJSON_IsObject(tree) || end != text + size) {
@@ -262,12 +287,15 @@ enum dl_rc dl_safetensors_parse(const char *header, uint64_t header_bytes, uint6
                                 struct dl_safetensors **out, struct dl_err *err)
 {
     struct dl_safetensors *file = calloc(1, sizeof *file);
-    if (file == NULL) {
+    DL_AUTO_FREE char *text = calloc(header_bytes + 1, 1);
+    if (file == NULL || text == NULL) {
+        free(file);
         return dl_err_set(err, DL_ENOMEM, "no memory for a safetensors header");
     }
     file->fd = -1;
-    enum dl_rc rc = check_text(header, header + header_bytes, err);
-    rc = rc == DL_OK ? take_header(header, header_bytes, file, data_bytes, err) : rc;
+    memcpy(text, header, header_bytes);
+    enum dl_rc rc = prepare_text(text, header_bytes, err);
+    rc = rc == DL_OK ? take_header(text, header_bytes, file, data_bytes, err) : rc;
     if (rc != DL_OK) {
         dl_safetensors_close(file);
         return rc;

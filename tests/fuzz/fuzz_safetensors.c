@@ -15,8 +15,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     uint64_t bytes = 0;
     for (uint32_t i = 0; i < file->count; i++) {
         const struct dl_tensor *tensor = dl_safetensors_tensor(file, i);
-        bytes += 2 * dl_tensor_elements(tensor); /* The smallest type has two bytes. */
-        FUZZ_CHECK(dl_safetensors_find(file, tensor->name) == (int64_t)i);
+        bytes += dl_tensor_elements(tensor); /* The smallest type has one byte. */
+        FUZZ_CHECK(tensor->name[0] == 0 || dl_safetensors_find(file, tensor->name) == (int64_t)i);
     }
     FUZZ_CHECK(bytes <= data_bytes);
     (void)dl_safetensors_metadata(file, "format");

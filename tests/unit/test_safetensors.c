@@ -181,7 +181,14 @@ static void test_hostile_headers(void)
         {ONE("\"F32\"", "[2]", "[4,12]"), 12, DL_EINVAL, "starts at byte 4"},
         {ONE("\"I64\"", "[1]", "[0,8]"), 8, DL_OK, NULL}, /* Read it cannot be, but ignored. */
         {ONE("\"C128\"", "[1]", "[0,8]"), 8, DL_EUNSUPPORTED, "C128"},
-        {ONE("\"F32\"", "[0]", "[0,0]"), 0, DL_EINVAL, "empty"},
+        {ONE("\"F32\"", "[0]", "[0,0]"), 0, DL_OK, NULL},
+        {ONE("\"F32\"", "[3,0,1,1,5]", "[0,0]"), 0, DL_OK, NULL},
+        {ONE("\"F32\"", "[0]", "[0,4]"), 4, DL_EINVAL, "needs 0 bytes"},
+        {"{\"x\":{\"dtype\":\"F32\",\"shape\":[1],\"data_offsets\":[0,4]},"
+         "\"y\":{\"dtype\":\"F32\",\"shape\":[0],\"data_offsets\":[0,0]}}",
+         4, DL_OK, NULL},
+        {"{\"__metadata__\":null}", 0, DL_OK, NULL},
+        {"{\"__metadata__\":[]}", 0, DL_EINVAL, "not an object"},
         {ONE("\"F32\"", "[18446744073709551615,2]", "[0,8]"), 8, DL_EINVAL, "too large"},
         {ONE("\"F32\"", "[4294967296,4294967296,2]", "[0,0]"), 8, DL_EINVAL, "too large"},
         {ONE("\"F32\"", "[18446744073709551616]", "[0,8]"), 8, DL_EINVAL, "too large"},
@@ -189,27 +196,27 @@ static void test_hostile_headers(void)
         {ONE("\"F32\"", "[2.0]", "[0,8]"), 8, DL_EINVAL, "whole number"},
         {ONE("\"F32\"", "[1,1,1,1,2]", "[0,8]"), 8, DL_OK, NULL},
         {ONE("\"F32\"", "[1,1,1,1099511627776,1099511627776]", "[0,8]"), 8, DL_EINVAL, "too large"},
-        {ONE("\"F32\"", "[1,1,1,1,1,1,1,1,2]", "[0,8]"), 8, DL_EINVAL, "too long"},
+        {ONE("\"F32\"", "[1,1,1,1,1,1,1,1,2]", "[0,8]"), 8, DL_OK, NULL},
         {ONE("\"F32\"", "[2]", "[0,9007199254740993]"), 8, DL_EINVAL, "too large"}, /* 2^53 + 1: not as double. */
         {ONE("\"F32\"", "[2]", "[0]"), 8, DL_EINVAL, "not complete"},
         {"{\"x\":{\"dtype\":\"F32\",\"shape\":[2]}}", 8, DL_EINVAL, "not complete"},
         {"{\"x\":{\"dtype\":\"F32\",\"dtype\":\"F32\",\"shape\":[2],\"data_offsets\":[0,8]}}", 8, DL_EINVAL,
          "repeated"},
-        {"{\"x\":{\"dtype\":\"F32\",\"shape\":[2],\"data_offsets\":[0,8],\"y\":1}}", 8, DL_EINVAL, "unknown"},
+        {"{\"x\":{\"dtype\":\"F32\",\"shape\":[2],\"data_offsets\":[0,8],\"y\":[-1.5e3,true]}}", 8, DL_OK, NULL},
         {"{\"x\":{\"dtype\":\"F32\",\"shape\":[1],\"data_offsets\":[0,4]},"
          "\"y\":{\"dtype\":\"F32\",\"shape\":[1],\"data_offsets\":[2,6]}}",
          6, DL_EINVAL, "y starts at byte 2"},
         {"{\"x\":{\"dtype\":\"F32\",\"shape\":[1],\"data_offsets\":[0,4]},"
          "\"x\":{\"dtype\":\"F32\",\"shape\":[1],\"data_offsets\":[4,8]}}",
          8, DL_EINVAL, "twice"},
-        {"{\"../x y\":{\"dtype\":\"F32\",\"shape\":[2],\"data_offsets\":[0,8]}}", 8, DL_EINVAL, "name"},
+        {"{\"../x y\":{\"dtype\":\"F32\",\"shape\":[2],\"data_offsets\":[0,8]}}", 8, DL_OK, NULL},
         {"{\"__metadata__\":{\"a\":1}}", 0, DL_EINVAL, "string"},
-        {"{\"__metadata__\":{\"a\":\"\\u0000\"}}", 0, DL_EINVAL, "escape"},
+        {"{\"__metadata__\":{\"a\":\"\\u0000\"}}", 0, DL_OK, NULL},
         {"{\"__metadata__\":{\"a\":\"\\u00e4\"}}", 0, DL_OK, NULL},
         {"[]", 0, DL_EINVAL, "object"},
         {"", 0, DL_EINVAL, "object"},
         {"{\"x", 0, DL_EINVAL, "does not end"},
-        {"{}x", 0, DL_EINVAL, "no string, list, object"},
+        {"{}x", 0, DL_EINVAL, "after the object"},
         {"{},", 0, DL_EINVAL, "after the object"},
     };
     for (size_t i = 0; i < DL_COUNT_OF(cases); i++) {
