@@ -28,22 +28,22 @@ static bool is_below(const char *host, const char *name, size_t length)
            (size == length || host[size - length - 1] == '.');
 }
 
+/* `range` is an address of either version, perhaps in brackets, and perhaps with the length of a prefix. */
 static bool is_in_range(const char *host, const char *range, size_t length)
 {
     char text[64];
-    struct in_addr address, network;
+    uint8_t address[sizeof(struct in6_addr)], network[sizeof address];
     snprintf(text, sizeof text, "%.*s", (int)DL_MIN(length, sizeof text - 1), range);
-    char *slash = strchr(text, '/');
-    if (slash == NULL) {
+    int family = strchr(host, ':') != NULL ? AF_INET6 : AF_INET;
+    const char *slash = strchr(text, '/');
+    unsigned long most = family == AF_INET6 ? 128 : 32, bits = slash != NULL ? strtoul(slash + 1, NULL, 10) : most;
+    text[strcspn(text, "]/")] = 0;
+    if (bits > most || inet_pton(family, host, address) != 1 ||
+        inet_pton(family, text + (text[0] == '['), network) != 1) {
         return false;
     }
-    *slash = 0;
-    unsigned long bits = strtoul(slash + 1, NULL, 10);
-    if (bits > 32 || inet_pton(AF_INET, host, &address) != 1 || inet_pton(AF_INET, text, &network) != 1) {
-        return false;
-    }
-    uint32_t mask = bits == 0 ? 0 : UINT32_MAX << (32 - bits);
-    return ((ntohl(address.s_addr) ^ ntohl(network.s_addr)) & mask) == 0;
+    return memcmp(address, network, bits / 8) == 0 &&
+           (bits % 8 == 0 || (address[bits / 8] ^ network[bits / 8]) >> (8 - bits % 8) == 0);
 }
 
 static const char *variable(const char *small, const char *capital)
@@ -92,10 +92,15 @@ enum dl_rc dl_proxy_find(const char *host, bool tls, struct dl_proxy *out, struc
     const char *login_end = memrchr(at, '@', (size_t)(end - at));
     size_t login = login_end != NULL ? (size_t)(login_end - at) : 0;
     at = login_end != NULL ? login_end + 1 : at;
-    const char *colon = memchr(at, ':', (size_t)(end - at));
-    size_t length = (size_t)((colon != NULL ? colon : end) - at);
+    const char *bracket = *at == '[' ? memchr(at, ']', (size_t)(end - at)) : NULL; /* It ends an IPv6 address. */
+    const char *rest = bracket != NULL ? bracket + 1 : at;
+    const char *colon = memchr(rest, ':', (size_t)(end - rest));
+    const char *host_end = colon != NULL ? colon : end;
+    bool is_malformed = *at == '[' && host_end != rest;
+    at += bracket != NULL;
+    size_t length = (size_t)((bracket != NULL ? bracket : host_end) - at);
     size_t port = colon != NULL ? (size_t)(end - colon - 1) : 0;
-    if (!is_http || length == 0 || length >= sizeof out->host || login >= sizeof out->login ||
+    if (!is_http || is_malformed || length == 0 || length >= sizeof out->host || login >= sizeof out->login ||
         port >= sizeof out->port) {
         return dl_err_set(
             err, DL_EINVAL,
@@ -106,6 +111,7 @@ enum dl_rc dl_proxy_find(const char *host, bool tls, struct dl_proxy *out, struc
     snprintf(out->login, sizeof out->login, "%.*s", (int)login, login_end != NULL ? login_end - login : "");
     dl_url_decode(out->login);
     snprintf(out->host, sizeof out->host, "%.*s", (int)length, at);
+    dl_url_decode(out->host); /* A zone is written as %25eth0. */
     snprintf(out->port, sizeof out->port, "%.*s", (int)port, port > 0 ? colon + 1 : "");
     if (port == 0) {
         snprintf(out->port, sizeof out->port, "80");

@@ -102,7 +102,7 @@ static const char *meaning(unsigned status)
     case 401: return "the syncer refused the token: use the one that it was started with (--token-file; RUN/token)";
     case 403: return "the connection was refused: check the token, the client certificate, and proxies on the way";
     case 404: return "no syncer takes connections there: check host and port (not that of --health-listen)";
-    case 426: return "a proxy on the way does not forward WebSocket upgrades: see docs/sites.md";
+    case 426: return "a proxy on the way does not forward WebSocket upgrades: see docs/network-reference.md#the-port";
     case 503: return "no room for another connection, or a proxy that does not reach the syncer; it is tried again";
     default: return "the server did not take the connection: is it a syncer, and no proxy on the way?";
     }

@@ -41,9 +41,18 @@ static void test_the_environment_names_it(void)
     check("far.example.org", false, "plain:80");
     setenv("https_proxy", "http://dom%5Cann:p%40ss%2f%3A%25%zz%00%4@gate:1", 1);
     check("far.example.org", true, "dom\\ann:p@ss/:%%zz%00%4@gate:1");
-    setenv("http_proxy", "socks5://gate:1080", 1);
+    setenv("https_proxy", "http://me:pass@[fd00::1]:3128/", 1);
+    check("far.example.org", true, "me:pass@fd00::1:3128");
+    setenv("https_proxy", "[fe80::1%25eth0]", 1);
+    check("far.example.org", true, "fe80::1%eth0:80");
     struct dl_proxy proxy;
     struct dl_err err = {.text = ""};
+    static const char *const malformed[] = {"http://[fd00::1", "http://[fd00::1]x:1", "http://[]:1", "["};
+    for (size_t i = 0; i < DL_COUNT_OF(malformed); i++) {
+        setenv("http_proxy", malformed[i], 1);
+        CU_ASSERT_EQUAL(dl_proxy_find("far.example.org", false, &proxy, &err), DL_EINVAL);
+    }
+    setenv("http_proxy", "socks5://gate:1080", 1);
     CU_ASSERT_EQUAL(dl_proxy_find("far.example.org", false, &proxy, &err), DL_EINVAL);
     CU_ASSERT_PTR_NOT_NULL(strstr(err.text, "only http://HOST:PORT"));
 }
@@ -65,6 +74,13 @@ static void test_some_are_reached_without(void)
     check("192.168.1.7", false, "");
     check("phone.org", false, "gate:1");
     check("11.0.0.1", false, "gate:1");
+    setenv("no_proxy", "fd00:8000::/17,[2001:db8:0::7],10.128.0.0/9", 1);
+    check("fd00:ffff::1", false, "");
+    check("2001:db8::7", false, "");
+    check("10.200.3.4", false, "");
+    check("fd00:7fff::1", false, "gate:1");
+    check("2001:db8::8", false, "gate:1");
+    check("10.100.3.4", false, "gate:1");
     setenv("no_proxy", "*", 1);
     check("phone.org", false, "");
 }
