@@ -110,13 +110,18 @@ static enum dl_rc advance(struct dl_dial *dial, struct dl_err *err)
 enum dl_rc dl_dial_step(struct dl_dial *dial, struct dl_err *err)
 {
     enum dl_rc rc = DL_OK;
-    for (bool is_last = false; rc == DL_OK && !is_last; rc = advance(dial, err)) {
+    for (bool is_last = false; rc == DL_OK && !is_last;) {
         is_last = dial->state == DL_DIAL_SECURING;
+        rc = advance(dial, err);
+        if (rc == DL_ENET && dial->next_address != NULL) {
+            rc = dl_dial_next_address(dial, err);
+            is_last = false;
+        }
     }
     if (rc == DL_OK && !is_direct(dial)) { /* The tunnel and the handshake have taken a round trip each. */
         dial->round_trip_ns = (dl_now_ns() - dial->connected_ns) / 2;
     }
-    if (rc != DL_AGAIN) {
+    if (rc != DL_AGAIN && !(rc == DL_OK && dial->keeps_addresses)) {
         dl_dial_release(dial);
     }
     return rc;
@@ -143,7 +148,7 @@ enum dl_rc dl_dial_wait(struct dl_dial *dial, int64_t deadline_ns, int cancel_fd
 {
     enum dl_rc rc = DL_OK;
     while (rc == DL_OK && (rc = dl_dial_step(dial, err)) == DL_AGAIN) {
-        bool has_more = dial->state == DL_DIAL_CONNECTING && dial->next_address != NULL;
+        bool has_more = dial->next_address != NULL;
         int64_t left_ms = (deadline_ns - dl_now_ns()) / DL_NS_PER_MS / (has_more ? 2 : 1);
         struct pollfd fds[] = {dl_dial_interest(dial), {.fd = cancel_fd, .events = POLLIN}};
         int ready = left_ms > 0 ? poll(fds, DL_COUNT_OF(fds), (int)left_ms) : 0;

@@ -1,5 +1,6 @@
 /* dl_dial: opens a stream without blocking. It looks up the name, connects to each address in turn, asks a proxy for a
- * tunnel if there is one, and shakes hands. One thread. */
+ * tunnel if there is one, and shakes hands. An address that accepts and then fails also gives way to the next. One
+ * thread. */
 #ifndef DL_COMMON_TRANSPORT_DIAL_H
 #define DL_COMMON_TRANSPORT_DIAL_H
 
@@ -16,6 +17,7 @@ struct dl_dial {
     SSL_CTX *tls;                            /* NULL: plain. */
     const struct dl_expected_server *server; /* As for dl_stream_open. */
     const struct dl_proxy *proxy;            /* NULL or empty: none. */
+    bool keeps_addresses; /* After DL_OK, dl_dial_next_address stays possible until the caller releases the dial. */
 
     enum {
         DL_DIAL_NEW,

@@ -77,6 +77,10 @@ void wk_channel_fail(struct wk_channel *channel, const struct dl_err *err)
         wk_channel_connect_directly(channel);
         return;
     }
+    if (err->rc == DL_ENET && channel->state == WK_CHANNEL_UPGRADING && channel->dial.next_address != NULL) {
+        wk_channel_dial(channel, err);
+        return;
+    }
     if (err->rc == DL_ENET && dl_net_session_on_cut(&channel->session)) {
         bool was_lent = wk_outbox_is_lent(&channel->out);
         close_socket(channel);

@@ -27,7 +27,7 @@ static void begin_upgrade(struct wk_channel *channel)
         return;
     }
     channel->state = WK_CHANNEL_UPGRADING;
-    if (!channel->detour.is_taken) {
+    if (!channel->detour.is_taken && channel->dial.next_address == NULL) {
         channel->connect_by_ns = INT64_MAX; /* From here the link's own bound holds. */
     }
     wk_outbox_put(&channel->out, strlen((const char *)request));
@@ -62,14 +62,21 @@ void wk_channel_dial(struct wk_channel *channel, const struct dl_err *silence)
 {
     struct dl_err err = silence != NULL ? *silence : (struct dl_err){0};
     uint32_t attempts = channel->dial.attempts;
+    if (channel->state == WK_CHANNEL_UPGRADING) { /* The next address gets a request of its own. */
+        channel->state = WK_CHANNEL_DIALING;
+        channel->deaf = false;
+        channel->in_have = 0;
+        wk_outbox_clear(&channel->out);
+    }
     enum dl_rc rc = silence != NULL ? dl_dial_next_address(&channel->dial, &err) : DL_OK;
     rc = rc == DL_OK ? dl_dial_step(&channel->dial, &err) : rc;
+    if (attempts != channel->dial.attempts && !channel->detour.is_taken) {
+        channel->connect_by_ns = channel->now_ns + WK_CONNECT_SECONDS * DL_NS_PER_SECOND;
+    }
     if (rc == DL_OK) {
         on_dialed(channel);
     } else if (rc != DL_AGAIN) {
         wk_channel_fail(channel, &err);
-    } else if (attempts != channel->dial.attempts && !channel->detour.is_taken) {
-        channel->connect_by_ns = channel->now_ns + WK_CONNECT_SECONDS * DL_NS_PER_SECOND;
     }
 }
 
@@ -84,7 +91,8 @@ static void begin_dial(struct wk_channel *channel)
                                      to->port,
                                      .tls = to->tls ? tls : NULL,
                                      .server = channel->detour.is_taken ? &hub->relay_key : &hub->syncer,
-                                     .proxy = channel->detour.is_taken ? NULL : &hub->proxies[channel->shard]};
+                                     .proxy = channel->detour.is_taken ? NULL : &hub->proxies[channel->shard],
+                                     .keeps_addresses = true};
     channel->state = WK_CHANNEL_DIALING;
     wk_channel_dial(channel, NULL);
 }
@@ -116,7 +124,6 @@ static void on_relay_answer(struct wk_channel *channel, size_t size)
 {
     int fd = channel->stream.fd;
     DL_AUTO_FD int source = wk_detour_source(fd, (const char *)channel->in, size);
-    channel->connect_by_ns = INT64_MAX;
     dl_socket_wish(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, RELAY_UNSENT_BYTES);
     if (channel->hub->connected != NULL) {
         channel->hub->connected(channel->hub, source >= 0 ? source : fd);
@@ -148,6 +155,8 @@ void wk_channel_read_upgrade(struct wk_channel *channel)
         wk_channel_fail(channel, &err);
         return;
     }
+    dl_dial_release(&channel->dial);
+    channel->connect_by_ns = INT64_MAX;
     channel->features = dl_ws_offers_options((const char *)channel->in, used) ? DL_FEATURE_OPTIONS : 0;
     if (channel->detour.is_taken) {
         on_relay_answer(channel, used);
