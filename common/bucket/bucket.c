@@ -123,13 +123,14 @@ static void add_rule(struct dl_buf *rules, char sign, const char *name, size_t l
     dl_buf_puts(rules, "\n");
 }
 
-/* Runs `verb` with filter rules, which pass through a file in `folder`. `second` may be NULL. */
-static enum dl_rc run_filtered(const struct dl_bucket *bucket, const char *verb, const char *first, const char *second,
-                               const char *folder, const struct dl_buf *rules, struct dl_err *err)
+/* Runs `verb` with filter rules, which pass through a file in `folder`. `more` has up to two arguments, or NULL. */
+static enum dl_rc run_filtered(const struct dl_bucket *bucket, const char *verb, const char *first,
+                               const char *const more[2], const char *folder, const struct dl_buf *rules,
+                               struct dl_err *err)
 {
     struct location file;
     local(folder, "/" RULES_FILE, &file);
-    const char *const words[] = {verb, "--filter-from", file.text, first, second, NULL};
+    const char *const words[] = {verb, "--filter-from", file.text, first, more[0], more[1], NULL};
     enum dl_rc rc = rules->failed ? dl_err_set(err, DL_ENOMEM, "no memory")
                                   : dl_atomic_file_put(file.text, rules->data, rules->size, err);
     rc = rc == DL_OK ? dl_rclone_run(bucket, words, TRANSFER_NS, NULL, err) : rc;
@@ -138,9 +139,10 @@ static enum dl_rc run_filtered(const struct dl_bucket *bucket, const char *verb,
 }
 
 /* Deletes the files in the index at `path` that the local folder of artifacts no longer has. With `only_obstacles`, it
- * takes only those whose name has become a folder or lies below a file, since some remotes cannot hold both. */
+ * takes only those whose name has become a folder or lies below a file, since some remotes cannot hold both. With
+ * `aside`, it moves them there, and also those that an interrupted update has not deleted yet. */
 static enum dl_rc delete_indexed(const struct dl_bucket *bucket, const char *folder, const char *path,
-                                 bool only_obstacles, struct dl_err *err)
+                                 bool only_obstacles, const char *aside, struct dl_err *err)
 {
     char own[PATH_MAX];
     struct location at;
@@ -151,7 +153,8 @@ static enum dl_rc delete_indexed(const struct dl_bucket *bucket, const char *fol
     char *rest = rc == DL_OK && index.size > 0 ? index.data : NULL;
     for (const char *line; (line = strsep(&rest, "\n")) != NULL;) {
         struct stat file;
-        const char *name = strncmp(line, "F\t", 2) == 0 ? strrchr(line, '\t') + 1 : NULL;
+        bool is_listed = strncmp(line, "F\t", 2) == 0 || (aside != NULL && strncmp(line, "f\t", 2) == 0);
+        const char *name = is_listed ? strrchr(line, '\t') + 1 : NULL;
         if (name != NULL && (lstat(dl_path_join(folder, name, own), &file) == 0
                                  ? S_ISDIR(file.st_mode)
                                  : errno == ENOTDIR || (errno == ENOENT && !only_obstacles))) {
@@ -160,7 +163,8 @@ static enum dl_rc delete_indexed(const struct dl_bucket *bucket, const char *fol
     }
     if (rules.size > 0) {
         dl_buf_puts(&rules, "- **\n");
-        rc = run_filtered(bucket, "delete", remote(bucket, path, &at), NULL, folder, &rules, err);
+        rc = run_filtered(bucket, aside != NULL ? "move" : "delete", remote(bucket, path, &at),
+                          (const char *const[]){aside, NULL}, folder, &rules, err);
         const char *const words[] = {"rmdirs", "--leave-root", at.text, NULL};
         rc = rc == DL_OK ? dl_rclone_run(bucket, words, REQUEST_NS, NULL, err) : rc;
     }
@@ -169,8 +173,23 @@ static enum dl_rc delete_indexed(const struct dl_bucket *bucket, const char *fol
     return rc;
 }
 
-enum dl_rc dl_bucket_sync_subfolders(const struct dl_bucket *bucket, const char *folder, const char *path,
-                                     const char *kept, struct dl_err *err)
+enum dl_rc dl_bucket_copy_subfolders(const struct dl_bucket *bucket, const char *folder, const char *path,
+                                     const char *aside, struct dl_err *err)
+{
+    struct location from, to, backup;
+    const char *const words[] = {"copy",
+                                 "--include=/*/**",
+                                 "--backup-dir",
+                                 remote(bucket, aside, &backup),
+                                 local(folder, "", &from),
+                                 remote(bucket, path, &to),
+                                 NULL};
+    enum dl_rc rc = delete_indexed(bucket, folder, path, true, backup.text, err);
+    return rc == DL_OK ? dl_rclone_run(bucket, words, TRANSFER_NS, NULL, err) : rc;
+}
+
+enum dl_rc dl_bucket_prune_subfolders(const struct dl_bucket *bucket, const char *folder, const char *path,
+                                      const char *kept, struct dl_err *err)
 {
     struct location from, to;
     struct dl_buf rules;
@@ -179,12 +198,19 @@ enum dl_rc dl_bucket_sync_subfolders(const struct dl_bucket *bucket, const char 
         add_rule(&rules, '-', kept, length);
     }
     dl_buf_puts(&rules, "+ /*/**\n- **\n");
-    enum dl_rc rc = delete_indexed(bucket, folder, path, true, err);
-    if (rc == DL_OK) {
-        rc = run_filtered(bucket, "sync", local(folder, "", &from), remote(bucket, path, &to), folder, &rules, err);
-    }
+    enum dl_rc rc =
+        run_filtered(bucket, "sync", local(folder, "", &from),
+                     (const char *const[]){remote(bucket, path, &to), "--ignore-existing"}, folder, &rules, err);
     dl_buf_release(&rules);
     return rc;
+}
+
+enum dl_rc dl_bucket_clear(const struct dl_bucket *bucket, const char *path, struct dl_err *err)
+{
+    struct location at;
+    const char *const words[] = {"delete", "--rmdirs", remote(bucket, path, &at), NULL};
+    enum dl_rc rc = dl_rclone_run(bucket, words, REQUEST_NS, NULL, err);
+    return rc == DL_ENOTFOUND ? DL_OK : rc;
 }
 
 enum dl_rc dl_bucket_put(const struct dl_bucket *bucket, const char *file, const char *path, struct dl_err *err)
@@ -393,12 +419,12 @@ static enum dl_rc upload_artifacts(const struct dl_bucket *bucket, const char *e
     dl_path_join(final, DL_ARTIFACTS_FOLDER, path);
     const char *const words[] = {"copy", ("--exclude=/" DL_ARTIFACTS_INDEX_FILE), local(folder, "", &from),
                                  remote(bucket, path, &to), NULL};
-    enum dl_rc rc = delete_indexed(bucket, folder, path, true, err);
+    enum dl_rc rc = delete_indexed(bucket, folder, path, true, NULL, err);
     rc = rc == DL_OK ? dl_rclone_run(bucket, words, TRANSFER_NS, NULL, err) : rc;
     if (rc != DL_OK || access(dl_path_join(folder, DL_ARTIFACTS_INDEX_FILE, index), F_OK) != 0) {
         return rc;
     }
-    rc = delete_indexed(bucket, folder, path, false, err);
+    rc = delete_indexed(bucket, folder, path, false, NULL, err);
     return rc == DL_OK ? dl_bucket_put(bucket, index, dl_path_join(path, DL_ARTIFACTS_INDEX_FILE, target), err) : rc;
 }
 

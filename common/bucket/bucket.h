@@ -34,10 +34,15 @@ DL_MUST_CHECK enum dl_rc dl_bucket_upload(const struct dl_bucket *bucket, const 
                                           struct dl_err *err);
 DL_MUST_CHECK enum dl_rc dl_bucket_download(const struct dl_bucket *bucket, const char *path, const char *folder,
                                             struct dl_err *err);
-/* Makes the subfolders of `path` equal those of `folder`. Files are deleted only after all others are uploaded, apart
- * from those in a new file's way. The names in `kept`, one per line, are left alone; it may be NULL. */
-DL_MUST_CHECK enum dl_rc dl_bucket_sync_subfolders(const struct dl_bucket *bucket, const char *folder, const char *path,
-                                                   const char *kept, struct dl_err *err);
+/* Together, these make the subfolders of `path` equal those of `folder`. The first uploads, and moves what it
+ * overwrites or finds in its way to the folder `aside`, outside `path`. The second only deletes, but the names in
+ * `kept`, one per line, are left alone; it may be NULL. */
+DL_MUST_CHECK enum dl_rc dl_bucket_copy_subfolders(const struct dl_bucket *bucket, const char *folder, const char *path,
+                                                   const char *aside, struct dl_err *err);
+DL_MUST_CHECK enum dl_rc dl_bucket_prune_subfolders(const struct dl_bucket *bucket, const char *folder,
+                                                    const char *path, const char *kept, struct dl_err *err);
+/* Deletes all that is below `path`. It is no error if there is nothing. */
+DL_MUST_CHECK enum dl_rc dl_bucket_clear(const struct dl_bucket *bucket, const char *path, struct dl_err *err);
 /* Copies one file in either direction, whatever is at the target. */
 DL_MUST_CHECK enum dl_rc dl_bucket_put(const struct dl_bucket *bucket, const char *file, const char *path,
                                        struct dl_err *err);

@@ -8,17 +8,21 @@
 #include "common/mem.h"
 #include "common/os/file.h"
 #include "common/os/folder.h"
+#include "syncer/artifacts/committed.h"
 
 #define RESTING_NS (600 * DL_NS_PER_SECOND) /* A live file that is older is unlikely to change during an upload. */
+
+static enum dl_rc scan(struct sy_folder *folder, struct dl_err *err)
+{
+    sy_folder_scan(folder);
+    return folder->index.failed ? dl_err_set(err, DL_ENOMEM, "no memory for the index of %s", folder->path) : DL_OK;
+}
 
 static enum dl_rc open_scanned(struct sy_folder *folder, const char *path, int64_t now_ns, struct dl_err *err)
 {
     sy_folder_init(folder, path);
     enum dl_rc rc = sy_folder_lock(folder, now_ns, err);
-    if (rc == DL_OK) {
-        sy_folder_scan(folder);
-    }
-    return rc == DL_OK && folder->index.failed ? dl_err_set(err, DL_ENOMEM, "no memory for the index of %s", path) : rc;
+    return rc == DL_OK ? scan(folder, err) : rc;
 }
 
 static void note_failure(struct sy_index *index, const char *name, const struct dl_err *failure, int64_t now_ns)
@@ -74,6 +78,16 @@ enum dl_rc sy_artifacts_snapshot(const char *path, const char *to, struct sy_sna
     return rc;
 }
 
+/* The folder itself may have what the interrupted update was copying. */
+static bool is_spare(const struct sy_folder *folder, const struct sy_entry *theirs)
+{
+    char name[SY_ARTIFACT_NAME_MAX];
+    const char *path = strchr(strchr(theirs->name, '/') + 1, '/');
+    snprintf(name, sizeof name, DL_ARTIFACTS_RESULTS "%.256s", path != NULL ? path : "");
+    const struct sy_entry *ours = sy_index_find(&folder->index, SY_ENTRY_FILE, name);
+    return strcmp(theirs->reason, SY_UNCOMMITTED) == 0 && ours != NULL && strcmp(ours->hash, theirs->hash) == 0;
+}
+
 static enum dl_rc merge_file(struct sy_folder *folder, const char *from, const struct sy_entry *theirs,
                              struct dl_err *err)
 {
@@ -94,7 +108,10 @@ enum dl_rc sy_artifacts_merge(const char *path, const char *from, int64_t now_ns
     char source[PATH_MAX];
     SY_AUTO_FOLDER theirs;
     SY_AUTO_FOLDER folder = {.lock = -1};
-    enum dl_rc rc = open_scanned(&theirs, from, now_ns, err);
+    sy_folder_init(&theirs, from);
+    enum dl_rc rc = sy_folder_lock(&theirs, now_ns, err);
+    rc = rc == DL_OK ? sy_folder_revert_to_index(&theirs, err) : rc;
+    rc = rc == DL_OK ? scan(&theirs, err) : rc;
     if (rc == DL_OK && (dl_make_folders(path, 0755) != 0 || (theirs.lock >= 0 && syncfs(theirs.lock) != 0))) {
         rc = dl_err_errno(err, dl_file_rc(errno), errno, "writing %s", path);
     }
@@ -107,7 +124,7 @@ enum dl_rc sy_artifacts_merge(const char *path, const char *from, int64_t now_ns
     for (uint32_t i = 0; rc == DL_OK && i < theirs.index.count; i++) {
         const struct sy_entry *entry = &theirs.index.entries[i];
         struct dl_err failure;
-        if (sy_entry_is_file(entry) &&
+        if (sy_entry_is_file(entry) && !is_spare(&folder, entry) &&
             merge_file(&folder, sy_folder_path(&theirs, entry->name, source), entry, &failure) != DL_OK) {
             rc = failure.rc == DL_EFULL || failure.rc == DL_EIO
                      ? dl_err_set(err, failure.rc, "%s", failure.text) /* The mirror must not drop it meanwhile. */

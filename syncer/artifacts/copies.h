@@ -20,7 +20,8 @@ struct sy_snapshot_of_artifacts {
 DL_MUST_CHECK enum dl_rc sy_artifacts_snapshot(const char *path, const char *to,
                                                struct sy_snapshot_of_artifacts *snapshot, int64_t now_ns,
                                                struct dl_err *err);
-/* Moves in the files of the snapshot `from` that are newer than the folder's, and follows its deletions. */
+/* Moves in the files of the snapshot `from` that are newer than the folder's, and follows its deletions. Results that
+ * its index does not list are set aside (committed.h). */
 DL_MUST_CHECK enum dl_rc sy_artifacts_merge(const char *path, const char *from, int64_t now_ns, struct dl_err *err);
 
 struct sy_results_rollback {

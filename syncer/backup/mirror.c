@@ -10,6 +10,7 @@
 #include "common/mem.h"
 #include "common/os/atomic_file.h"
 #include "common/os/folder.h"
+#include "syncer/artifacts/committed.h"
 #include "syncer/artifacts/copies.h"
 
 #define RESTORED_FILE DL_ARTIFACTS_FOLDER "/.restored"
@@ -19,6 +20,12 @@ static const char *folder_of(uint64_t run, char out[PATH_MAX])
 {
     char name[DL_EXPORT_SUBFOLDER_MAX];
     return dl_path_join(DL_ARTIFACTS_FOLDER, dl_export_subfolder(run, name), out);
+}
+
+static const char *previous_of(uint64_t run, char out[PATH_MAX])
+{
+    char name[DL_EXPORT_SUBFOLDER_MAX];
+    return dl_path_join(DL_ARTIFACTS_FOLDER "/previous", dl_export_subfolder(run, name), out);
 }
 
 /* Finds the latest run of this lineage that has a mirror. Each has a DL_ARTIFACTS_RUN_FILE, which the listing shows. */
@@ -43,6 +50,18 @@ static enum dl_rc find_source(const struct sy_archive *archive, uint64_t *source
     return rc;
 }
 
+static enum dl_rc download(const struct sy_archive *archive, uint64_t run, const char *scratch, struct dl_err *err)
+{
+    char from[PATH_MAX], to[PATH_MAX];
+    enum dl_rc rc = dl_bucket_download(&archive->bucket, folder_of(run, from), scratch, err);
+    if (rc != DL_OK) {
+        return rc;
+    }
+    rc = dl_bucket_download(&archive->bucket, previous_of(run, from), dl_path_join(scratch, SY_PREVIOUS_FOLDER, to),
+                            err);
+    return rc == DL_ENOTFOUND ? DL_OK : rc;
+}
+
 enum dl_rc sy_mirror_restore(const struct sy_archive *archive, struct dl_err *err)
 {
     char scratch[PATH_MAX], path[PATH_MAX];
@@ -53,7 +72,7 @@ enum dl_rc sy_mirror_restore(const struct sy_archive *archive, struct dl_err *er
     enum dl_rc rc = find_source(archive, &source, err);
     if (rc == DL_OK && source != 0) {
         rc = dl_folder_reset(dl_path_join(archive->state_dir, SY_ARCHIVE_SCRATCH, scratch), err);
-        rc = rc == DL_OK ? dl_bucket_download(&archive->bucket, folder_of(source, path), scratch, err) : rc;
+        rc = rc == DL_OK ? download(archive, source, scratch, err) : rc;
         dl_path_join(archive->state_dir, DL_ARTIFACTS_FOLDER, path);
         rc = rc == DL_OK ? sy_artifacts_merge(path, scratch, dl_wall_ns(), err) : rc;
         dl_folder_remove(scratch);
@@ -62,25 +81,30 @@ enum dl_rc sy_mirror_restore(const struct sy_archive *archive, struct dl_err *er
     return rc == DL_OK ? dl_atomic_file_put(path, "", 0, err) : dl_err_wrap(err, "restoring results and logs");
 }
 
-/* The mirror gets its DL_ARTIFACTS_RUN_FILE last, so that a restore prefers the ancestor's to an incomplete one. */
+/* The mirror gets its DL_ARTIFACTS_RUN_FILE after its index, so that a restore prefers the ancestor's
+ * to an incomplete one. */
 static enum dl_rc upload(const struct sy_archive *archive, const char *scratch, const struct dl_buf *omitted,
                          bool is_first, struct dl_err *err)
 {
-    char folder[PATH_MAX], from[PATH_MAX], to[PATH_MAX];
+    char folder[PATH_MAX], previous[PATH_MAX], update[24], from[PATH_MAX], to[PATH_MAX];
     struct dl_tape_db tape = {0};
     uint64_t run = 0;
     enum dl_rc rc = dl_tape_db_open(&tape, archive->state_dir, err);
     rc = rc == DL_OK ? dl_lineage_run(&tape, &run, err) : rc;
     dl_tape_db_close(&tape);
     folder_of(run, folder);
+    snprintf(update, sizeof update, "%" PRId64, dl_wall_ns());
+    dl_path_join(previous_of(run, previous), update, to);
     rc = rc == DL_OK ? sy_writer_fence(&archive->writer, err) : rc;
-    rc = rc == DL_OK ? dl_bucket_sync_subfolders(&archive->bucket, scratch, folder, omitted->data, err) : rc;
+    rc = rc == DL_OK ? dl_bucket_copy_subfolders(&archive->bucket, scratch, folder, to, err) : rc;
     rc = rc == DL_OK ? sy_writer_fence(&archive->writer, err) : rc; /* The copy may have taken long. */
     dl_path_join(scratch, DL_ARTIFACTS_INDEX_FILE, from);
     rc = rc == DL_OK ? dl_bucket_put(&archive->bucket, from, dl_path_join(folder, DL_ARTIFACTS_INDEX_FILE, to), err)
                      : rc;
     dl_path_join(folder, DL_ARTIFACTS_RUN_FILE, to);
-    return rc == DL_OK && is_first ? dl_bucket_touch(&archive->bucket, to, err) : rc;
+    rc = rc == DL_OK && is_first ? dl_bucket_touch(&archive->bucket, to, err) : rc;
+    rc = rc == DL_OK ? dl_bucket_prune_subfolders(&archive->bucket, scratch, folder, omitted->data, err) : rc;
+    return rc == DL_OK ? dl_bucket_clear(&archive->bucket, previous, err) : rc;
 }
 
 /* Whether a script or an earlier start has left anything to mirror. */

@@ -1,7 +1,8 @@
 /* Mirrors shard 0's results and logs (common/artifacts.h) to the bucket's artifacts/run-ID.
  *
- * A run writes only to its own folder. A state folder first takes in what its run or the nearest ancestor has there,
- * so that a new volume never empties the mirror. Calls block; one thread at a time. */
+ * A run writes only to its own folder. A state folder first takes in what its run or the nearest ancestor has there, so
+ * that a new volume never empties the mirror. The index is an update's commit (syncer/artifacts/committed.h), and until
+ * it is written, artifacts/previous/run-ID keeps what the update overwrites. Calls block; one thread at a time. */
 #ifndef SY_BACKUP_MIRROR_H
 #define SY_BACKUP_MIRROR_H
 

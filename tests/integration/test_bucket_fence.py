@@ -63,7 +63,7 @@ def test_a_planned_stop_keeps_the_lease_that_was_taken_during_its_listing(build)
 
 
 def test_a_takeover_during_the_copy_of_results_leaves_it_unmarked(build):
-    with takeover_during(build, "sync") as (e, folder, _):
+    with takeover_during(build, "--backup-dir") as (e, folder, _):
         (e.folder / "state-0/artifacts/results").mkdir(parents=True, exist_ok=True)
         (e.folder / "state-0/artifacts/results/score").write_text("1")
         e.wait(lambda: is_fenced(e), 60, "the fence")

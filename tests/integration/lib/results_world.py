@@ -2,7 +2,9 @@
 
 The pods run the package's own code on real files, and tool_results.c runs the syncer's, without a network."""
 import contextlib
+import hashlib
 import io
+import itertools
 import os
 import pathlib
 import random
@@ -16,7 +18,7 @@ from unittest import mock
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[3] / "worker" / "python"))
 from diloco._core import results_folder, results_plan  # noqa: E402
 from diloco._core.artifacts import RefusedError  # noqa: E402
-from diloco._core.results_plan import Urgency, printable  # noqa: E402
+from diloco._core.results_plan import Entry, Urgency, printable  # noqa: E402
 
 from .ensemble import check  # noqa: E402
 
@@ -322,12 +324,12 @@ class ClusterWorld(World):
         elif draw > 0.97:
             self.lose_syncer()
 
-    def lose_syncer(self):
-        kind = self.random.choice(("restart", "failover", "restore"))
+    def lose_syncer(self, kinds=("restart", "failover", "restore")):
+        kind = self.random.choice(kinds)
         self.trace.append(kind)
         if kind != "restart":
             shutil.rmtree(self.state)
-            self.has_lost, self.checkpoint, self.is_merge_due = True, None, self.bucket.exists()
+            self.has_lost, self.checkpoint, self.is_merge_due = True, None, (self.bucket / ".index").exists()
         if kind == "restore":
             self.merge()
         self.ask("start", self.state / "artifacts")
@@ -420,15 +422,61 @@ class ClusterWorld(World):
         self.number += 3
         self.take_over()
 
-    def mirror(self):
+    def update_bucket(self, snapshot):
+        """Do what syncer/backup/mirror.c has rclone do, and yield after each request."""
+        def shuffled(names):
+            return self.random.sample(sorted(names), len(names))
+
+        old, new = ({name: content for name, content in tree(folder).items() if not name.startswith(".")}
+                    for folder in (self.bucket, snapshot))
+        previous = self.bucket / ".previous" / str(self.now_ns)
+        for name in shuffled(new):
+            for other in [one for one in old if old[one] != new.get(one)
+                          and (f"{one}/".startswith(f"{name}/") or name.startswith(f"{one}/"))]:
+                os.renames(self.bucket / other, previous / other)
+                del old[other]
+                yield
+            if name not in old:
+                os.renames(snapshot / name, self.bucket / name)
+                yield
+        self.bucket.mkdir(exist_ok=True)
+        if (snapshot / ".index").exists():
+            (snapshot / ".index").rename(self.bucket / ".index")
+        self.committed = {name[len("results/"):]: one for name, one in new.items() if name.startswith("results/")}
+        yield
+        for name in shuffled(old.keys() - new.keys()):
+            os.renames(self.bucket / name, previous / name)  # Unlike unlink, this removes empty folders.
+            (previous / name).unlink()
+            yield
+        shutil.rmtree(previous.parent, ignore_errors=True)
+
+    def mirror(self, requests=None):
+        """Update the bucket, or only begin to. A restore must then give exactly the last commit."""
         self.merge()
-        shutil.rmtree(self.bucket, ignore_errors=True)
-        self.ask("snapshot", self.state / "artifacts", self.bucket)
+        self.wait(0.001)
+        snapshot, download, restored = (self.folder / name for name in ("snapshot", "download", "restored"))
+        self.ask("snapshot", self.state / "artifacts", snapshot)
+        list(itertools.islice(self.update_bucket(snapshot), requests))
+        if (self.bucket / ".index").exists():
+            shutil.copytree(self.bucket, download)
+            self.ask("merge", restored, download)
+            found, aside = tree(restored / "results"), tree(restored / "replaced").values()
+            copied, lines = tree(self.bucket / "results"), (self.bucket / ".index").read_bytes().splitlines()
+            listed = {(entry.kind, entry.name[len("results/"):], entry.hash) for entry in map(Entry.parse, lines)}
+            lost, deleted = ({name: one for name, one in copied.items()
+                              if (kind, name, hashlib.sha256(one).hexdigest()) in listed} for kind in "Lf")
+            # The commit also has the versions that it lists as lost, should a later update have copied them.
+            check(self.committed.items() <= found.items() <= (lost | self.committed).items(),
+                  f"a restore mixes two updates: {found} for {self.committed}")
+            for name, content in copied.items():
+                check(found.get(name) == content or content in aside or name in deleted, f"a restore drops {name!r}")
+        for folder in (snapshot, download, restored):
+            shutil.rmtree(folder, ignore_errors=True)
 
     def step(self):
         kind = self.random.choice(["operate"] * 12 + ["pass"] * 8 + [
             "notice", "kill", "restart", "lose", "lose", "full", "mirror", "mirror", "settle", "checkpoint",
-            "rollback"])
+            "rollback", "cut mirror", "lose in a mirror"])
         pod = self.random.choice([self.pods[0], *self.pods])
         self.trace.append((kind, pod.prefix))
         if kind == "operate":
@@ -453,6 +501,10 @@ class ClusterWorld(World):
             self.is_full, self.was_full = not self.is_full, True
         elif kind == "mirror":
             self.mirror()
+        elif kind in ("cut mirror", "lose in a mirror"):
+            self.mirror(self.random.randrange(8))
+            if kind == "lose in a mirror":
+                self.lose_syncer(("failover", "restore"))
         elif kind == "checkpoint":
             self.take_checkpoint(self.settle())
         elif kind == "rollback" and self.checkpoint:

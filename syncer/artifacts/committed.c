@@ -1,0 +1,91 @@
+/* Makes the results of a downloaded mirror agree with its index (see committed.h). */
+#include "syncer/artifacts/committed.h"
+
+#include <errno.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "common/mem.h"
+#include "common/os/file.h"
+#include "common/os/folder.h"
+
+/* Fills in the size, hash and version. */
+static enum dl_rc describe(const char *path, struct sy_entry *entry, struct dl_err *err)
+{
+    struct stat file;
+    DL_AUTO_FD int fd = open(path, O_RDONLY | O_CLOEXEC | O_NOFOLLOW);
+    if (fd < 0 || fstat(fd, &file) != 0) {
+        return dl_err_errno(err, dl_file_rc(errno), errno, "reading %s", path);
+    }
+    entry->size = (uint64_t)file.st_size;
+    entry->version = sy_artifact_version(&file);
+    return sy_file_hash(fd, entry->size, -1, entry->hash, err);
+}
+
+static bool has_content(const struct sy_entry *entry, const struct sy_entry *found)
+{
+    return entry != NULL && strcmp(entry->hash, found->hash) == 0;
+}
+
+static enum dl_rc judge(struct sy_folder *folder, const char *name, struct dl_err *err)
+{
+    char path[PATH_MAX];
+    struct sy_entry found = {.writer = SY_WRITER_SCAN, .written_ns = folder->now_ns};
+    snprintf(found.name, sizeof found.name, "%s", name);
+    enum dl_rc rc = describe(sy_folder_path(folder, name, path), &found, err);
+    if (rc != DL_OK) {
+        return rc;
+    }
+    const struct sy_entry *listed = sy_index_slot(&folder->index, SY_ENTRY_FILE, name);
+    bool is_known = has_content(listed, &found);
+    if (is_known && !listed->is_gone) { /* The scan need not hash it again. */
+        struct sy_entry same = *listed;
+        same.version = found.version;
+        sy_index_put(&folder->index, &same);
+        return DL_OK;
+    }
+    /* A snapshot has only a refusal for a file that was being saved, and the mirror keeps its earlier copy. */
+    const struct sy_entry *refusal = sy_index_find(&folder->index, SY_ENTRY_REFUSED, name);
+    if ((listed == NULL && refusal != NULL && strcmp(refusal->writer, SY_WRITER_SCAN) == 0) ||
+        ((listed == NULL || listed->is_gone) &&
+         has_content(sy_index_find(&folder->index, SY_ENTRY_LOST, name), &found))) {
+        return DL_OK;
+    }
+    rc = is_known ? DL_OK : sy_folder_set_aside(folder, path, found, SY_UNCOMMITTED, err); /* Known: it was deleted. */
+    return rc == DL_OK ? sy_artifact_remove(folder->path, path, err) : rc;
+}
+
+static enum dl_rc put_back(struct sy_folder *folder, struct sy_entry entry, struct dl_err *err)
+{
+    char previous[PATH_MAX], update[PATH_MAX], from[PATH_MAX], to[PATH_MAX];
+    DL_AUTO_DIR DIR *updates = opendir(dl_path_join(folder->path, SY_PREVIOUS_FOLDER, previous));
+    for (const struct dirent *one; updates != NULL && (one = readdir(updates)) != NULL;) {
+        struct sy_entry found = {0};
+        dl_path_join(dl_path_join(previous, one->d_name, update), entry.name, from);
+        if (one->d_name[0] != '.' && describe(from, &found, NULL) == DL_OK && has_content(&entry, &found)) {
+            enum dl_rc rc = sy_artifact_make_path(folder->path, entry.name, to, err);
+            return rc == DL_OK ? sy_artifact_move(from, to, err) : rc;
+        }
+    }
+    return DL_OK; /* The scan names it as lost. */
+}
+
+enum dl_rc sy_folder_revert_to_index(struct sy_folder *folder, struct dl_err *err)
+{
+    char path[PATH_MAX];
+    SY_AUTO_ARTIFACTS results = {0};
+    if (folder->journal == 0) {
+        return DL_OK;
+    }
+    enum dl_rc rc = sy_artifacts_list(folder->path, 1u << SY_AREA_RESULTS, &results, err);
+    for (uint32_t i = 0; rc == DL_OK && i < results.count; i++) {
+        rc = judge(folder, results.items[i].name, err);
+    }
+    for (uint32_t i = 0; rc == DL_OK && i < folder->index.count; i++) {
+        const struct sy_entry *entry = &folder->index.entries[i];
+        if (sy_entry_is_file(entry) && access(sy_folder_path(folder, entry->name, path), F_OK) != 0) {
+            rc = put_back(folder, *entry, err);
+        }
+    }
+    return rc;
+}
