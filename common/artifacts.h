@@ -20,6 +20,10 @@
 /* In a local run: when a script failed, in ns, one line each. A last line without a newline is the supervisor's
  * heartbeat. It counts as a failure once the file is not locked, since the scripts die with their supervisor. */
 #define DL_ARTIFACTS_FAILURES_FILE ".failures"
+/* In a local run: for each start of a script, by its uid, the results that it had open for writing when it
+ * got a signal (common/open_files.h). The list holds for writes up to its own modification time. The
+ * script's next step removes it. */
+#define DL_ARTIFACTS_SIGNALED_FOLDER ".signaled"
 #define DL_ARTIFACTS_RESULTS "results"
 #define DL_ARTIFACTS_LOGS "logs"
 #define DL_ARTIFACTS_CRASHES "crashes"

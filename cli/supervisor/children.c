@@ -116,6 +116,16 @@ const struct op_child *op_children_find(const struct op_supervisor *s, enum op_k
     return find(s, kind, id);
 }
 
+void op_children_signal(struct op_supervisor *s, const struct op_child *child, int number)
+{
+    for (uint32_t i = 0; s->options->trainer != NULL && child->kind != OP_SYNCER && i < child->rank_count; i++) {
+        if (child->ranks[i].pid != 0) {
+            op_failures_before_signal(s, child->uid, child->ranks[i].pid);
+        }
+    }
+    op_ranks_signal(child, number);
+}
+
 static void stop(struct op_supervisor *s, struct op_child *child, enum op_reason reason)
 {
     if (child == NULL || child->state != OP_RUNNING) {
@@ -123,7 +133,7 @@ static void stop(struct op_supervisor *s, struct op_child *child, enum op_reason
     }
     child->state = OP_TERMINATING;
     child->since_ns = s->now_ns;
-    op_ranks_signal(child, SIGTERM);
+    op_children_signal(s, child, SIGTERM);
     op_events_add(&s->events, s->now_ns, "stop", child->name, "asked to stop (%s)", op_reason_name(reason));
 }
 
@@ -299,6 +309,7 @@ static void on_end(struct op_supervisor *s, struct op_child *child)
     bool is_trainer = runs_trainer(s, child);
     if (is_trainer) {
         end_strays(s, child);
+        op_failures_after_end(s, child->uid);
     }
     if (is_trainer && child->kind == OP_LEARNER && !child->has_joined && !was_asked && child->end == OP_END_EXIT &&
         child->code == DL_EXIT_OK) {

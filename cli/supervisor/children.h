@@ -29,6 +29,7 @@ bool op_children_awaiting_port(const struct op_supervisor *s);
 /* Fills `instances`, and returns their number. */
 uint32_t op_children_observe(struct op_supervisor *s, const struct dl_job_status *status);
 void op_children_apply(struct op_supervisor *s); /* The plan's changes. */
+void op_children_signal(struct op_supervisor *s, const struct op_child *child, int number);
 void op_children_stop_all(struct op_supervisor *s);
 /* Returns the next child that has just ended, or NULL. Start with `*cursor` at 0. */
 const struct op_child *op_children_reap(struct op_supervisor *s, uint32_t *cursor);

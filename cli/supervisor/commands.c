@@ -70,7 +70,7 @@ static char *answer_kill(struct op_supervisor *s, const char *kind_text, const c
         return asprintf(&answer, "error: no %s %lu runs\n", kind_text, id) < 0 ? NULL : answer;
     }
     op_events_add(&s->events, s->now_ns, "chaos", child->name, "SIG%s on request", dl_signal_name(number));
-    op_ranks_signal(child, number);
+    op_children_signal(s, child, number);
     return asprintf(&answer, "ok: SIG%s sent to %s (pid %d)\n", dl_signal_name(number), child->name, (int)child->pid) <
                    0
                ? NULL

@@ -16,6 +16,7 @@
 #define COPY_TRIES 3
 #define OPEN "it was open for writing"
 #define CUT "a script failed just after it was written"
+#define SIGNALED "its script got a signal while it wrote the file, and trained no further"
 #define CUT_NS (5 * DL_NS_PER_SECOND) /* Python takes some seconds from an exception to its exit. */
 
 enum dl_rc sy_file_hash(int fd, uint64_t size, int copy, char out[SY_HASH_TEXT_MAX], struct dl_err *err)
@@ -89,25 +90,62 @@ enum dl_rc sy_file_check_unfinished(const char *path, const struct sy_entry *fou
                : dl_err_set(err, DL_ECONFLICT, SY_CHANGING);
 }
 
-/* Closing a file changes nothing that stat shows. */
-static bool is_current(const struct sy_folder *folder, const struct sy_entry *known, const struct stat *file)
-{
-    return known != NULL && known->version == sy_artifact_version(file) &&
-           !(folder->is_live && strcmp(known->reason, OPEN) == 0);
-}
-
 static int64_t modified_ns(const struct stat *file)
 {
     return DL_MAX(file->st_mtim.tv_sec * DL_NS_PER_SECOND + file->st_mtim.tv_nsec, 1);
+}
+
+static bool is_renamed(const struct stat *file)
+{
+    return file->st_ctim.tv_sec * DL_NS_PER_SECOND + file->st_ctim.tv_nsec > modified_ns(file);
+}
+
+static bool lists(const char *path, const char *name, const struct stat *file)
+{
+    struct stat list;
+    DL_AUTO_FREE char *listed = NULL;
+    DL_AUTO_FILE FILE *names = fopen(path, "re");
+    bool holds = names != NULL && fstat(fileno(names), &list) == 0 && modified_ns(file) <= modified_ns(&list);
+    for (size_t room = 0; holds && getdelim(&listed, &room, 0, names) > 0;) {
+        if (strcmp(listed, strchr(name, '/') + 1) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+static bool spans_signal(const struct sy_folder *folder, const char *name, const struct stat *file)
+{
+    char root[PATH_MAX], path[PATH_MAX];
+    bool may_span = folder->is_live && sy_area_of(name) == SY_AREA_RESULTS && !is_renamed(file);
+    DL_AUTO_DIR DIR *starts = may_span ? opendir(dl_path_join(folder->path, DL_ARTIFACTS_SIGNALED_FOLDER, root)) : NULL;
+    for (const struct dirent *start; starts != NULL && (start = readdir(starts)) != NULL;) {
+        if (start->d_name[0] != '.' && lists(dl_path_join(root, start->d_name, path), name, file)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Closing a file changes nothing that stat shows, and neither does a script that turns out to survive its signal. */
+static bool may_have_settled(const struct sy_folder *folder, const struct sy_entry *known, const struct stat *file)
+{
+    return folder->is_live && (strcmp(known->reason, OPEN) == 0 ||
+                               (strcmp(known->reason, SIGNALED) == 0 && known->version == sy_artifact_version(file) &&
+                                !spans_signal(folder, known->name, file)));
+}
+
+static bool is_current(const struct sy_folder *folder, const struct sy_entry *known, const struct stat *file)
+{
+    return known != NULL && known->version == sy_artifact_version(file) && !may_have_settled(folder, known, file);
 }
 
 /* A file that was renamed after its last write is whole. */
 static bool may_be_cut(const struct sy_folder *folder, const struct stat *file)
 {
     char path[PATH_MAX], line[32];
-    bool is_renamed = file->st_ctim.tv_sec * DL_NS_PER_SECOND + file->st_ctim.tv_nsec > modified_ns(file);
     DL_AUTO_FILE FILE *failures =
-        is_renamed ? NULL : fopen(dl_path_join(folder->path, DL_ARTIFACTS_FAILURES_FILE, path), "re");
+        is_renamed(file) ? NULL : fopen(dl_path_join(folder->path, DL_ARTIFACTS_FAILURES_FILE, path), "re");
     bool is_supervised = failures != NULL && flock(fileno(failures), LOCK_SH | LOCK_NB) != 0;
     while (failures != NULL && fgets(line, sizeof line, failures) != NULL) {
         if ((!is_supervised || strchr(line, '\n') != NULL) &&
@@ -133,7 +171,8 @@ enum dl_rc sy_folder_observe(struct sy_folder *folder, const char *name, struct 
         return DL_OK;
     }
     bool is_open = folder->is_live && (is_open_for_writing(fd) || lseek(fd, 0, SEEK_END) != before.st_size);
-    snprintf(found.reason, sizeof found.reason, "%s", is_open ? OPEN : may_be_cut(folder, &before) ? CUT : "");
+    const char *flaw = spans_signal(folder, name, &before) ? SIGNALED : may_be_cut(folder, &before) ? CUT : "";
+    snprintf(found.reason, sizeof found.reason, "%s", is_open ? OPEN : flaw);
     enum dl_rc rc = found.reason[0] != 0 ? sy_file_check_unfinished(path, &found, known, err) : DL_OK;
     rc = rc == DL_OK ? sy_file_hash(fd, found.size, -1, found.hash, err) : rc;
     if (rc != DL_OK) {
@@ -145,7 +184,7 @@ enum dl_rc sy_folder_observe(struct sy_folder *folder, const char *name, struct 
     if (known != NULL && strcmp(known->hash, found.hash) == 0) { /* It has been copied or touched. */
         struct sy_entry same = *known;
         same.version = found.version;
-        if (folder->is_live && !is_open && strcmp(same.writer, SY_WRITER_SCAN) == 0 && strcmp(same.reason, OPEN) == 0) {
+        if (!is_open && strcmp(same.writer, SY_WRITER_SCAN) == 0 && may_have_settled(folder, known, &before)) {
             memcpy(same.reason, found.reason, sizeof same.reason);
         }
         sy_index_put(&folder->index, &same);

@@ -122,6 +122,24 @@ def test_a_local_export_names_what_a_failure_may_have_cut(build):
             check(named == {"best", "new"}, said)
 
 
+def test_a_local_export_names_what_a_signal_may_have_cut(build):
+    """The handler's own save is whole, and so is one that the script finishes before it trains on."""
+    step = f"{sys.executable} -c 'from diloco._core.results import MainGate; MainGate().admits(False, True)'"
+    for handler, is_cut in (("exit 0", True), (f"PYTHONPATH={PACKAGE} {step}; exit 0", False)):
+        with Runs(build, small_job(), lease_seconds=45) as runs:
+            run_locally(runs, "run", "echo whole > best", short_job(4000))
+            runs.launch("run", "--", "sh", "-c", f'cd "$DILOCO_RESULTS_DIR"; trap "echo whole > last; {handler}" TERM; '
+                        "exec 3> best 4> new; echo a longer part >&3; echo part >&4; kill -TERM $PPID; "
+                        "while sleep 0.1; do :; done", **short_job(8000))
+            runs.processes["run"].wait(stretched(90))
+            said = run_locally(runs, "run", ":", short_job(8000))
+            found = tree(runs.folder / "run/final/artifacts/results")
+            check(found == {"best": b"whole\n" if is_cut else b"a longer part\n", "new": b"part\n", "last": b"whole\n"},
+                  f"{handler}: {found}")
+            named = set(re.findall(r"results/(\w+) (?:may be incomplete|was not stored)", said))
+            check(named == ({"best", "new"} if is_cut else set()), f"{handler}: {said}")
+
+
 def test_a_killed_run_names_what_its_script_was_saving(build):
     with Runs(build, small_job(), lease_seconds=45) as runs:
         said = run_locally(runs, "run", "echo the whole file > best", short_job(4000))
@@ -164,10 +182,10 @@ def test_a_file_that_is_saved_during_its_upload_stays_whole(build):
 
 
 def test_no_ending_lets_a_part_replace_a_whole_file(build):
-    """The part is larger than the whole file, except where nothing else shows that the script has given up."""
-    def save(ending, text="a longer part"):
+    """The part is larger than the whole file."""
+    def save(ending):
         return (f"with (own / 'best').open('w') as old, (own / 'new').open('w') as new:\n"
-                f"    for file in (old, new): print({text!r}, file=file, flush=True)\n    {ending}\n")
+                f"    for file in (old, new): print('a longer part', file=file, flush=True)\n    {ending}\n")
 
     stored_new = "while not os.path.exists(f'{stored}/new'): time.sleep(0.05)\n    "
     notice = "print('notice'); time.sleep(600)"
@@ -177,12 +195,15 @@ def test_no_ending_lets_a_part_replace_a_whole_file(build):
     endings = {
         "killed": (save("os.kill(os.getpid(), 9)"), 137), "notice": (save(notice), 143), "error": (save("1 / 0"), 1),
         "stalled": (save(stored_new + notice), 143), "exit": (save("sys.exit(3)"), 3),
-        "handler": ("signal.signal(15, lambda *_: sys.exit())\n" + save(stored_new + notice, "p"), 0),
+        "handler": ("signal.signal(15, lambda *_: sys.exit())\n" + save(stored_new + notice), 0),
+        "quick-handler": ("signal.signal(15, lambda *_: sys.exit(143))\n" + save(notice), 143),
+        "slow-handler": ("signal.signal(15, lambda *_: sys.exit())\ntry:\n    exec(" + repr(save(notice))
+                         + ")\nfinally:\n    time.sleep(4)", 0),
         "slow-exit": (f"atexit.register(exec, {await_verdict!r}, globals())\n" + save("1 / 0"), 1),
         "launcher": (f"subprocess.run([sys.executable, '-c', {head + save('os._exit(1)')!r}])\n{await_verdict}", 0)}
     with Pods(build) as job:
         job.train()
-        job.run_pod("first", PREFIX + f"for name in {[*endings, 'orderly']}:\n"
+        job.run_pod("first", PREFIX + f"for name in {[*endings, 'orderly', 'survivor', 'saver']}:\n"
                     "    (out / name).mkdir(); (out / name / 'best').write_text('whole')")
         for name, (script, _) in endings.items():
             job.start_pod(name, head + script)
@@ -191,11 +212,22 @@ def test_no_ending_lets_a_part_replace_a_whole_file(build):
                 wait(lambda name=name: "notice" in job.log(name), 90, f"the save of {name}")
                 job.signal(name, signal.SIGTERM)
             job.wait_exit(name, 90, code)
+        survives = "signal.signal(15, lambda *_: got.append(1))\n" + save(
+            "print('notice')\n    while not got: time.sleep(0.05)") + (
+            "from diloco._core.results import MainGate\nMainGate().admits(False, True)  # As the last step does.")
+        saves = f"signal.signal(15, lambda *_: ((own / 'best').write_text('new'), sys.exit()))\n{notice}"
+        for name, script in (("survivor", f"got = []\n{survives}"), ("saver", saves)):
+            job.start_pod(name, head + script)
+            wait(lambda name=name: "notice" in job.log(name), 90, f"the save of {name}")
+            job.signal(name, signal.SIGTERM)
+            job.wait_exit(name, 90, 0)
         job.run_pod("orderly", head + "(own / 'best').write_text('new'); sys.exit(143)", code=143)
         said, found = job.export("out"), job.results()
         for name in endings:
             check(found[f"{name}/best"] == b"whole" and f"{name}/best was set aside" in said, f"{name}: {said}")
-            check(f"{name}/new may be incomplete" in said or name == "handler", f"{name}: {said}")
+            check(f"{name}/new may be incomplete" in said, f"{name}: {said}")
+        check(found["survivor/best"] == b"a longer part\n" and found["saver/best"] == b"new", found)
+        check("survivor" not in said and "saver" not in said, said)
         check(found["orderly/best"] == b"new" and "orderly" not in said and not job.status().get("warning"), said)
 
 
@@ -516,7 +548,7 @@ if __name__ == "__main__":
           test_a_file_that_is_saved_during_its_upload_stays_whole, test_pods_store_again_what_a_syncer_has_lost,
           test_no_ending_lets_a_part_replace_a_whole_file, test_files_that_stay_open_are_stored_again_and_again,
           test_a_syncer_completes_an_interrupted_commit, test_a_local_export_names_what_a_failure_may_have_cut,
-          test_a_killed_run_names_what_its_script_was_saving,
+          test_a_killed_run_names_what_its_script_was_saving, test_a_local_export_names_what_a_signal_may_have_cut,
           test_a_rollback_sets_later_results_aside, test_a_model_fits_and_only_what_is_needed_travels,
           test_a_script_waits_for_large_results_only_if_it_asks,
           test_a_busy_syncer_does_not_use_up_a_downloads_patience,

@@ -42,7 +42,7 @@ def test_every_folder_is_one_that_the_script_had(build):
 
 
 def test_planted_faults_are_found(build):
-    lost_version, downloads = Plan.lost_version, Plan.downloads
+    lost_version, downloads, is_due = Plan.lost_version, Plan.downloads, Plan.is_due
     faults = {
         "a torn upload": (results_folder, "_is_unchanged", lambda *_: True, "never held"),
         "storing again by name": (Plan, "lost_version", lambda plan, name: 0 if plan.entry("F", name)
@@ -62,6 +62,9 @@ def test_planted_faults_are_found(build):
         "waiting for rest": (Plan, "uploads", lambda plan, now, urgency: [
             name for name in uploads(plan, now, urgency)
             if urgency or all(now - one.stamp_since >= 1 for one in plan.changes.values())], "starves"),
+        "every large file is a save": (Plan, "is_due", lambda plan, now: is_due(plan, now) and all(
+            one.stamp.size <= results_world.LARGE_BYTES or not one.is_ongoing for one in plan.changes.values()),
+            "starves"),
         "freezing open files": (Plan, "may_replace", lambda *_: False, "table starves"),
         "every end is orderly": (Plan, "observe", lambda *all_: observe(*all_[:-1], False), "passes for whole"),
         "storing a save in progress": (Plan, "may_replace", lambda *_: True, "a part has replaced"),

@@ -23,6 +23,7 @@
 
 #include "common/agent.h"
 #include "common/env.h"
+#include "common/open_files.h"
 
 #define LOG_BYTES_MAX (1 << 20) /* Then its older half is dropped. */
 #define PIPE_BYTES 65536
@@ -88,7 +89,7 @@ static bool prepare_folder(struct recorder *recorder)
 {
     static const char *const subfolders[] = {"logs", "results", "signs", "diloco_agent"};
     static const char *const signs[] = {"ready",      "signs/partial", "signs/wanted",
-                                        "signs/main", "signs/current", "signs/notice"};
+                                        "signs/main", "signs/current", "signs/signaled"};
     const char *parent = getenv("TMPDIR"), *uid = getenv(DL_ENV_UID);
     bool is_usable = parent != NULL && parent[0] == '/' && access(parent, W_OK) == 0;
     snprintf(recorder->folder, sizeof recorder->folder, "%s/diloco-%s", is_usable ? parent : "/tmp",
@@ -170,14 +171,23 @@ static void give_up(const struct recorder *recorder, const char *cause)
     }
 }
 
+static void note_open_results(const struct recorder *recorder)
+{
+    char results[PATH_MAX];
+    snprintf(results, sizeof results, "%s/results", recorder->folder);
+    int list = openat(recorder->files, "signs/signaled", O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0644);
+    if (list >= 0) {
+        dl_open_files_list(results, 0, list);
+        close(list);
+    }
+}
+
 static void take_signals(struct recorder *recorder)
 {
     struct signalfd_siginfo signal;
     while (read(recorder->watched[SIGNALS].fd, &signal, sizeof signal) == (ssize_t)sizeof signal) {
-        if (signal.ssi_signo == SIGTERM) {
-            write_file(recorder->files, "signs/notice", "");
-        }
         if (signal.ssi_signo != SIGCHLD && recorder->child > 0) {
+            note_open_results(recorder);
             kill(recorder->child, (int)signal.ssi_signo);
         }
     }

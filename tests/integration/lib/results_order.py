@@ -9,6 +9,8 @@ from .results_world import LocalWorld, Pod, Urgency, World, tree
 
 LARGE = 100  # Above results_world.LARGE_BYTES.
 FRESH_SECONDS = 40
+LOGS = {"log", "journal"}  # The first stays open.
+SIZES = 12, 60, 130  # On either side of results_world.LARGE_BYTES and COPIED_BYTES.
 
 
 class Script(World):
@@ -16,7 +18,7 @@ class Script(World):
 
     def begin(self, root):
         self.root, self.files, self.states, self.due_ns = root, {}, [(0, {}, set())], self.now_ns
-        self.program, self.was_whole = self.train(), set()
+        self.program, self.was_whole, self.was_stored = self.train(), set(), set()
         self.step_seconds = self.random.choice((0.3, 0.9, 3))
 
     def wait(self, seconds):
@@ -34,9 +36,16 @@ class Script(World):
     def put(self, name, data):
         if name not in self.files:
             (self.root / name).parent.mkdir(exist_ok=True)
-            self.files[name] = (self.root / name).open("wb", buffering=0)
+            self.files[name] = (self.root / name).open("ab" if name in LOGS else "wb", buffering=0)
         self.files[name].write(data)
         os.utime(self.root / name, ns=(self.now_ns, self.now_ns))
+
+    def append(self, name, size):
+        """Logs begin small, and soon have at least that size."""
+        earlier = self.truth.get(name, b"")
+        is_stored = name in self.was_stored
+        self.put(name, added := b"." * max(1, min(size - len(earlier), 20) * is_stored))
+        self.note(name, earlier + added)
 
     def save(self, name, size, seconds):
         self.trace += [(self.now_ns, "save", name, seconds)] * (name != "history.tmp")
@@ -72,19 +81,22 @@ class Script(World):
             yield 0.01
 
     def train(self):
-        habits = self.random.sample(("history", "table", "log"), self.random.randrange(4))
+        habits = self.random.sample(("history", "table", *sorted(LOGS)), self.random.randrange(4))
         while True:
+            size = self.random.choice(SIZES)
             for _ in range(int(self.random.choice((3, 10, 60)) / self.step_seconds)):
                 if "history" in habits:
-                    yield from self.save("history.tmp", 12, 0.01)
+                    yield from self.save("history.tmp", size, 0.01)
                     yield from self.rename("history.tmp", "history")
                 if "table" in habits:  # It stays open, and is rewritten in place.
                     self.put("table", content := self.content(12))
                     self.files["table"].seek(0)
                     self.note("table", content)
                 if "log" in habits and self.random.random() < 0.1:
-                    self.put("log", b".")
-                    self.note("log", self.truth.get("log", b"") + b".")
+                    self.append("log", size)
+                if "journal" in habits:
+                    self.append("journal", size)
+                    self.files.pop("journal").close()
                 yield self.step_seconds
             seconds = self.random.choice((0.02, 1, 5, 70))
             if self.random.random() < 0.5:
@@ -110,10 +122,10 @@ class Script(World):
             is_whole = content in self.versions.get(name, ())
             check(is_whole or name in partial, f"a part of {name} passes for whole: {warnings}")
             check(is_whole or name not in self.was_whole or name.endswith("tmp"), f"a part has replaced {name}")
-        self.was_whole = found.keys() - partial
+        self.was_whole, self.was_stored = found.keys() - partial, found.keys()
 
         def fits(name, truth, opened):
-            if name == "log":
+            if name in LOGS:
                 return found.get(name, b"").startswith(truth.get(name, b""))
             return found.get(name) == truth.get(name) or name in lacking or (
                 name in opened and self.is_named(name, warnings))
@@ -160,7 +172,7 @@ class PodScript(Script):
         for _ in range(2):
             self.wait(1)
             self.pod.results.store()
-        for name in {"history", "table", "score"} & self.truth.keys():
+        for name in {"history", "table", "score", *LOGS} & self.truth.keys():
             since_ns = self.now_ns
             for at_ns, truth, _ in reversed(self.states):
                 if truth.get(name) == self.found.get(name):

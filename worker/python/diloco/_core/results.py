@@ -17,6 +17,7 @@ from .library import Error, in_job, log
 WAIT_SECONDS, POLL_SECONDS = 900, 0.1
 JOIN_SECONDS = 20.0  # Longer than the lease of a main learner that was lost (syncer/artifacts/lead.h).
 END_SECONDS = 300.0
+SIGNALED_FOLDER = "state/shard-0/artifacts/.signaled"  # In a local run (common/artifacts.h).
 
 
 def _await_small_results(ready: Path) -> None:
@@ -75,14 +76,21 @@ class MainGate:
             return (ready.parent / "signs" / "current").read_text() == self._term
         return False
 
+    def _show_step(self) -> None:
+        """Among other things, a step shows that no earlier signal has cut a save short."""
+        with contextlib.suppress(OSError):
+            if self._ready is not None:
+                _announce(self._ready.with_name("signs"))
+                (self._ready.parent / "signs" / "step").touch()
+            elif (run := os.environ.get("DILOCO_RUN")) and (uid := os.environ.get("DILOCO_UID")):
+                Path(run, SIGNALED_FOLDER, uid).unlink()
+
     def admits(self, is_chosen: bool, is_over: bool) -> bool:
         """Call with each answer of the job, up to the one that ends training. Only that and the first may wait."""
         seconds, self._has_joined = END_SECONDS if is_over else 0.0 if self._has_joined else JOIN_SECONDS, True
-        if self._ready is not None and time.monotonic() - self._stepped >= 1:
+        if is_over or time.monotonic() - self._stepped >= 1:
             self._stepped = time.monotonic()
-            _announce(self._ready.with_name("signs"))
-            with contextlib.suppress(OSError):
-                (self._ready.parent / "signs" / "step").touch()
+            self._show_step()
         if self._ready is None or (is_chosen and self._is_open) or not (is_chosen or self._term):
             return is_chosen
         sign = self._ready.parent / "signs" / "main"

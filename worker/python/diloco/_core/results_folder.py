@@ -236,7 +236,8 @@ class Results:
     def _take(self, name: str, room: int, files: contextlib.ExitStack) -> Version:
         file = files.enter_context(_open(self._folder / name))
         stamp = stamp_of(os.fstat(file.fileno()))
-        is_open = _is_open_for_writing(file) or os.fstat(file.fileno()).st_size != stamp.size
+        is_open = (_is_open_for_writing(file) or os.fstat(file.fileno()).st_size != stamp.size
+                   or (name in self.plan.interrupted and not self.plan.has_ended))
         flaw = OPEN if is_open else CUT if self.plan.cut.get(name) == stamp else ""
         version = Version(file, stamp, flaw, _end(file, stamp.size))
         if stamp.size > room:

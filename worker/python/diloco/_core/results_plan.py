@@ -16,7 +16,7 @@ EMPTY = hashlib.sha256().hexdigest()
 SURVIVAL_SECONDS = 1.0  # A failure closes files too. So a closed file is whole only if the script runs on for so long.
 QUIET_SECONDS = 2.0  # A snapshot waits for such a pause between two files, so that it has whole checkpoints,
 WAIT_SECONDS = 15.0  # but only so long. Files that stay open are stored this often.
-SAVE_SECONDS = 600.0  # A large save may take so long if nothing waits behind it.
+SAVE_SECONDS = 600.0  # A large, unfinished save may take so long if nothing waits behind it.
 LARGE_BYTES = 4 << 20
 RETRY_SECONDS, RETRIES_MAX = 60.0, 20  # So many refused files are tried again in one pass.
 REPORTS_MAX = 1000
@@ -77,6 +77,7 @@ class Change(NamedTuple):
     since: float  # When it first differed.
     stamp_since: float  # When it was last written or closed.
     changed: int  # Its ctime, which orders the changes that one scan has found.
+    is_ongoing: bool = False  # It is appended to, or saved again and again. No pause is to be expected then.
 
 
 def printable(text: str) -> str:
@@ -98,10 +99,13 @@ class Plan:
         self.held: dict[str, Held] = {}
         self.found: dict[str, Stamp] = {}
         self.changes: dict[str, Change] = {}
+        self._held_ongoing: set[str] = set()  # Stored since the last scan, but perhaps not in their last version.
         self.opened: dict[str, float] = {}  # Since when each file has been open for writing.
         self.whole: dict[str, Stamp] = {}  # The changes that the script is known to have finished.
         self.cut: dict[str, Stamp] = {}  # Those that its failure may have interrupted.
-        self.interrupted: set[str] | None = None  # What was open at the notice, whose handler may just exit.
+        # What was open at a signal, and when. A handler may just exit, so these count as open until training goes on.
+        self.interrupted: dict[str, float] = {}
+        self.has_ended = False  # Whether the script has.
         self.stepped = -math.inf  # When the pod's learner last took a step.
         self.unusable: dict[str, str] = {}  # What the last scan could not take as a file, and why.
         self.refused: dict[str, tuple[str, float]] = {}  # Why, and when to try again.
@@ -124,14 +128,20 @@ class Plan:
     def observe(self, found: dict[str, tuple[Stamp, int]], opened: set[str], now: float, has_failed: bool) -> None:
         """Take in a scan: each file's stamp and ctime, and whether a process of the script has failed since."""
         earlier, self.changes, self.found = self.changes, {}, {name: row[0] for name, row in found.items()}
+        ongoing, self._held_ongoing = self._held_ongoing, set()
+        self.interrupted = {name: since for name, since in self.interrupted.items()
+                            if name in found and now - since < SAVE_SECONDS
+                            and (name in opened or found[name][1] <= found[name][0].modified)}  # Else it was renamed.
+        opened = opened if self.has_ended else opened | self.interrupted.keys()
         for name, (stamp, changed) in found.items():
             if self.differs(name, stamp) or (self.is_stored_open(name) and name not in opened):
-                last = earlier.get(name, Change(stamp, now, now, changed))
+                last = earlier.get(name, Change(stamp, now, now, changed, name in ongoing or self.has_grown(name)))
                 is_same = stamp == last.stamp and name not in self.opened
-                self.changes[name] = last if is_same else Change(stamp, last.since, now, changed)
+                self.changes[name] = last if is_same else Change(stamp, last.since, now, changed,
+                                                                 self._goes_on(name, last, stamp))
                 is_renamed = changed > stamp.modified and name not in self.opened and not self.is_stored_open(name)
                 has_survived = is_same and not has_failed and now - last.stamp_since >= SURVIVAL_SECONDS
-                if name in (self.interrupted or ()) and name in self.held and stamp.size < self.held[name].stamp.size:
+                if self.has_ended and name in self.interrupted:
                     self.cut[name] = stamp
                 if name not in opened and self.cut.get(name) != stamp and (has_survived or is_renamed):
                     self.whole[name] = stamp
@@ -143,8 +153,15 @@ class Plan:
         self.refused = {name: why for name, why in self.refused.items() if name in found}
         self.unfetched = {name: why for name, why in self.unfetched.items() if self.entry(FILE, name)}
 
+    def _goes_on(self, name: str, last: Change, stamp: Stamp) -> bool:
+        """Return whether a file that has changed again is more than one save, which grows while it is open."""
+        begins_anew = stamp.inode != last.stamp.inode or stamp.size < last.stamp.size
+        return last.is_ongoing or (last.stamp.size > 0 and (begins_anew or name not in self.opened))
+
     def hold(self, name: str, held: Held) -> None:
         self.held[name] = held
+        if name in self.changes and self.changes[name].is_ongoing:
+            self._held_ongoing.add(name)
         for problems in (self.changes, self.refused, self.unfetched):
             problems.pop(name, None)
 
@@ -178,9 +195,9 @@ class Plan:
         return held is not None and stamp.inode == held.stamp.inode and stamp.size > held.stamp.size
 
     def last_save(self) -> set[str]:
-        """Return the large files and their new folders, if all other changes came before and so can do without them."""
+        """Return a save's large files and new folders, if all other changes came before and so can do without them."""
         large = {name for name, change in self.changes.items() if change.stamp.size > LARGE_BYTES
-                 and name not in self.refused and not self.is_stored_open(name)}
+                 and not change.is_ongoing and name not in self.refused and not self.is_stored_open(name)}
         if not large or self.gone():
             return set()
         known = {"results/", *(folder for name in self.held for folder in _folders(name))}

@@ -13,7 +13,7 @@ written after training. Its arguments are the pod's folder and the name of the c
       main          has the process ID of a learner that the job has made its main one, and a number for that term
       current       has the same once the folder is current
       step          changes while a learner trains
-      notice        exists once the pod has had SIGTERM
+      signaled      lists the results that were open for writing whenever the pod got a signal (common/open_files.h)
       PID.process   stands for a process of the script, and says "ended" or "failed" once it shuts down
 
 When the script has ended, its exit code arrives on standard input."""
@@ -135,7 +135,7 @@ class Pod:
         self._results = Results(folder, self._client, ".".join(log_name.split(".")[:-3]), self._has_failed)
         self._logs, self._lease = Logs(folder / "logs" / log_name, self._client), Lease(self._results.plan.writer)
         self._is_ready, self._is_partial, self._term, self._due = False, False, "", 0.0
-        self._has_ended_well, self._step_ns = False, 0
+        self._has_ended_well, self._step_ns, self._signaled_bytes = False, 0, 0
         self._was_killed = len(list(folder.glob("logs/*.log"))) > 1  # An earlier start has left its log.
         self.code: int | None = None
 
@@ -145,10 +145,9 @@ class Pod:
         with contextlib.suppress(OSError):
             if (step_ns := (self._signs / "step").stat().st_mtime_ns) != self._step_ns:
                 plan.stepped, self._step_ns = time.monotonic(), step_ns
-        if plan.interrupted is None and (self._signs / "notice").exists():
-            plan.interrupted = set(plan.opened)
         if self.code is None and select.select([sys.stdin], [], [], 0)[0]:
-            self.code = int(sys.stdin.read() or 1)
+            self.code, plan.has_ended = int(sys.stdin.read() or 1), True
+        self._read_signals()
         for sign in self._signs.glob("*.process"):
             is_running, word = _is_running(sign.stem), sign.read_text()
             if word or not is_running:
@@ -156,6 +155,17 @@ class Pod:
                 self._has_ended_well = word == "ended"
                 has_failed |= word == "failed" or (not word and self.code != 0)
         return has_failed or self.code not in (None, 0, 143 if self._has_ended_well else 0)
+
+    def _read_signals(self) -> None:
+        """A step after a signal shows that the script's handler has returned to whatever it was saving."""
+        plan = self._results.plan
+        with contextlib.suppress(OSError), (self._signs / "signaled").open("rb") as file:
+            file.seek(self._signaled_bytes)
+            names = file.read().split(b"\0")[:-1]
+            self._signaled_bytes += sum(len(name) + 1 for name in names)
+            plan.interrupted.update({f"results/{os.fsdecode(name)}": time.monotonic() for name in names})
+            if self._step_ns > os.fstat(file.fileno()).st_mtime_ns:
+                plan.interrupted = {}
 
     def _wanted_term(self) -> str:
         """A trainer that dies cannot take back its sign."""
