@@ -11,7 +11,7 @@ cd "$(dirname "$0")/.."
 venv=$PWD/build/venv-compat
 # The newest versions of worker/python/diloco/_libraries/versions.py.
 packages=(torch==2.16.0 transformers==5.27.1 accelerate==1.16.0 lightning==2.6.6 datasets==5.2.0 peft==0.22.0
-    torchdata==0.11.0 webdataset==1.0.2 numpy torchvision timm pytest)
+    torchdata==0.11.0 webdataset==1.0.2 numpy torchvision timm pytest rich)
 has_all() { # has_all PYTHON
     # A Python that the user names may have any versions, from PyTorch 2 on.
     "$1" - "${PYTORCH:-}" "${packages[@]}" 2> /dev/null << 'END'

@@ -197,11 +197,11 @@ def test_ranks_share_epochs_and_state_and_only_one_is_main(build):
 
 def test_an_epoch_that_is_left_early_is_repeated_and_none_is_skipped(_build):
     epochs, seen = Epochs(4, 400, 0, None), []
-    for tokens in (50, 100, 390, 395, 396, 399, 500):
+    for tokens in (49, 50, 390, 395, 396, 399, 500):
         seen.append(epochs.number)
         epochs.step(tokens, False)
         epochs.advance()
-    check(seen == [0, 0, 1, 2, 2, 3, 3], f"{seen}")
+    check(seen == [0, 0, 1, 2, 3, 3, 3], f"{seen}")
     check(list(epochs.batches(lambda: "ab")) == ["a", "b"], "a loop without steps does not get one pass")
 
 

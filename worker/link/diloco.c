@@ -489,6 +489,17 @@ int diloco_will_wait(struct diloco *d, struct diloco_error *error)
     return waits;
 }
 
+int diloco_look(struct diloco *d, struct diloco_info *info, struct diloco_error *error)
+{
+    if (d == NULL || d->phase == WK_PHASE_OPEN) {
+        return wk_set_error(error, DILOCO_EINVAL, "look: only after joining");
+    }
+    pthread_mutex_lock(&d->hub.lock);
+    wk_fill_info(d, info);
+    pthread_mutex_unlock(&d->hub.lock);
+    return DILOCO_CONTINUE;
+}
+
 int diloco_pause(struct diloco *d, double seconds, struct diloco_error *error)
 {
     if (d == NULL || d->phase == WK_PHASE_OPEN || d->role != DILOCO_LEARNER || !(seconds >= 0)) {

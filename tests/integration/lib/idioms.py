@@ -3,6 +3,7 @@
 Each cell of the table is one idiom with one disturbance. It must agree with DDP in the rate against progress, the
 loops' lengths and the files written, or else warn with the fix. A warning is not enough if the cell agrees under the
 package of an earlier release."""
+import contextlib
 import functools
 import importlib
 import itertools
@@ -28,11 +29,12 @@ from torch.utils.data import DataLoader, DistributedSampler
 EPOCHS, BATCH, ITEMS, STEP_SECONDS = 4, 4, 320, 0.025
 DISTURBANCES = ("undisturbed", "doubled budget", "kill", "notice", "late join", "unequal speeds")
 STEADY, FAULT_AT = DISTURBANCES[:2], 0.35
+DOUBLED_AND_UNEQUAL = "doubled budget, unequal speeds"
 LEAD_MAX = 4
 SIGNALS = {"kill": signal.SIGKILL, "brief kill": signal.SIGKILL, "notice": signal.SIGTERM}
 _batches = itertools.count(1)  # A learner times its own fault, since a report and a poll come late on a busy machine.
 SHIFT, TOLERANCE, SHARE = 0.04, 0.05, 0.95  # Shares of the progress, the peak rate, and the steps that must agree.
-RELEASES = {"0.4.0": "b0d51ec3", "0.5.0": "7c8f3435"}
+RELEASES = {"0.4.0": "b0d51ec3", "0.5.0": "7c8f3435", "0.6.0": "f3a6ea16"}
 
 
 def course(progress):
@@ -53,7 +55,10 @@ def notes(folder):
 
 def is_ahead(own):
     """Where learners must keep an equal pace, the size of a file counts the batches of each."""
-    return any(os.path.getsize(own) > other.stat().st_size + LEAD_MAX for other in pathlib.Path().glob("batches-*"))
+    try:
+        return any(os.path.getsize(own) > other.stat().st_size + LEAD_MAX for other in pathlib.Path().glob("batches-*"))
+    except FileNotFoundError:  # One of the two no longer keeps the pace.
+        return False
 
 
 def note_batch(rate, is_counted=True):
@@ -62,12 +67,17 @@ def note_batch(rate, is_counted=True):
         note(rate=rate)
     time.sleep(float(os.environ.get("STEP_SECONDS", 0)))
     pathlib.Path(f"away-{os.environ.get('DILOCO_UID')}").unlink(missing_ok=True)
-    if os.path.exists(own := f"batches-{os.environ.get('DILOCO_LEARNER')}"):
+    own = f"batches-{os.environ.get('DILOCO_LEARNER')}"
+    with contextlib.suppress(FileNotFoundError):
         os.truncate(own, os.path.getsize(own) + 1)
     end = time.monotonic() + stretched(0.25, ample=1)
     while time.monotonic() < end and (any(pathlib.Path().glob("away-*")) or is_ahead(own)):
         time.sleep(0.02)
-    if (fault := os.environ.get("FAULT")) and next(_batches) == round(FAULT_AT * EPOCHS * ITEMS / BATCH / 2):
+    processes = 2 * int(os.environ.get("WORLD_SIZE", 1))
+    if (fault := os.environ.get("FAULT")) and next(_batches) == round(FAULT_AT * EPOCHS * ITEMS / BATCH / processes):
+        if fault != "brief kill":  # From here on, the other learner runs free.
+            pathlib.Path(own).unlink(missing_ok=True)
+        pathlib.Path("away-ending").touch()  # A busy machine takes seconds to end a process.
         signal.raise_signal(SIGNALS[fault])
 
 
@@ -98,6 +108,11 @@ class Script:
         for epoch in self.join().epochs(EPOCHS):
             yield epoch
             self.save(f"epoch-{epoch}")
+
+    @property
+    def is_cut(self):
+        """Only in a disturbed job may the end or a notice take batches that a length has promised."""
+        return "DISTURBED" in os.environ and self.learner.ended is not None
 
     def save(self, name):
         if self.learner.is_main:
@@ -221,6 +236,15 @@ def rate_from_progress(own):
                                     else (epoch + index / len(own.loader)) / EPOCHS))
 
 
+def loop_that_counts_steps(own):
+    """The guide's other loop."""
+    learner, steps = own.join(), EPOCHS * ITEMS // (BATCH * own.ranks)
+    for batch in itertools.chain.from_iterable(itertools.repeat(own.loader)):
+        progress = learner.progress if learner.in_job else learner.steps / steps
+        if not own.train(batch, course(progress)) or (not learner.in_job and learner.steps == steps):
+            break
+
+
 def plain(loop):
     def run():
         own = Script()
@@ -235,13 +259,16 @@ class Idiom(NamedTuple):
     run: object
     clean: tuple = ()  # The disturbances under which it must agree with DDP, without a warning.
     conflict: str = ""  # An idiom that reads the length at the same place and needs another. Then a warning is enough.
+    disturbances: tuple = DISTURBANCES
+    ranks: int = 1  # In each learner.
 
 
 PLAIN = {loop.__name__: Idiom(plain(loop), clean) for loop, clean in (
     (fractional_epoch, STEADY[:1]), (table_from_an_earlier_length, ()),
     (global_counter, ()), (own_epoch_loop, ()), (warm_restarts, ()),
     (last_batch_ends_accumulation, DISTURBANCES),
-    (function_that_asks_for_the_length, DISTURBANCES), (rate_from_progress, DISTURBANCES))}
+    (function_that_asks_for_the_length, DISTURBANCES), (rate_from_progress, DISTURBANCES),
+    (loop_that_counts_steps, DISTURBANCES))}
 PLAIN["length_of_each_epoch"] = Idiom(plain(length_of_each_epoch), STEADY[:1], "array_by_batch_index")
 PLAIN["length_from_the_dataset"] = Idiom(plain(length_from_the_dataset), (), "array_by_batch_index")
 PLAIN["scheduler_and_mean_loss"] = Idiom(plain(scheduler_and_mean_loss), (), "ramp_beside_a_scheduler")
@@ -294,24 +321,28 @@ def import_unpacked():
 def in_job(build, idiom, disturbance, release=None):
     """Returns the outcome, and all warnings of the learners and the audit."""
     def run(slowness, together):
-        os.environ.update(STEP_SECONDS=str(slowness * STEP_SECONDS), TOGETHER=str(together),
+        os.environ.update(STEP_SECONDS=str(slowness * STEP_SECONDS), TOGETHER=str(together * idiom.ranks),
                           DILOCO_JOB_FILE="job.json", DILOCO_RESULTS_DIR="results")
+        if disturbance not in STEADY:
+            os.environ["DISTURBED"] = disturbance
         if disturbance in SIGNALS and os.environ["DILOCO_UID"] == "a":
             os.environ["FAULT"] = disturbance
         if release:
             import_unpacked()
         else:
             loader_lengths.watch()  # As the import of the package does in a job.
+        if idiom.ranks > 1:
+            torch.distributed.init_process_group("gloo")
         idiom.run()
 
     def start(uid, number, slowness=1, together=2):
-        job.fork_learner(uid, number, functools.partial(run, slowness, together))
+        job.fork_learner(uid, number, functools.partial(run, slowness, together), idiom.ranks)
 
     def await_start(uid):
         """The others slow down, so that the start takes only a small part of the budget, as in a long job."""
         (job.folder / f"away-{uid}").touch()
 
-    budget = EPOCHS * ITEMS * (2 if disturbance == "doubled budget" else 1)
+    budget = EPOCHS * ITEMS * (2 if "doubled budget" in disturbance else 1)
     steady = {"mode": "synchronous", "overlap": 0, "quorum": 2, "interval": 2} if disturbance in STEADY else {}
     with Job(build, budget, data={"leaseSequences": 16}, **{"interval": 4, "heartbeatSeconds": 0.1, **steady}) as job:
         (job.folder / "logs").mkdir()
@@ -321,17 +352,18 @@ def in_job(build, idiom, disturbance, release=None):
         if disturbance not in (*STEADY, "late join"):
             await_start("a")
             await_start("b")
-        if disturbance == "brief kill":
+        if disturbance in SIGNALS:  # The fault finds both in the same epoch, however busy the machine is.
             for number in range(2):
                 (job.folder / f"batches-{number}").touch()
         start("a", 0, together=1 if disturbance == "late join" else 2)
         if disturbance == "late join":
             job.until(lambda: job.status()["tokens"] > FAULT_AT * budget, "the late join")
             await_start("b")
-        start("b", 1, 3 if disturbance == "unequal speeds" else 1)
+        start("b", 1, 3 if "unequal speeds" in disturbance else 1)
         if disturbance in SIGNALS:
             job.until(lambda: job.processes["a.0"].poll() is not None, "the end of the first learner")
             check(job.status()["phase"] != "Ended", "the job has ended before its fault")
+            (job.folder / "away-ending").unlink()
             start("c", 0)
         for uid in ("b", "c" if "c.0" in job.processes else "a"):
             job.result(f"{uid}.0")
@@ -348,7 +380,7 @@ def differences(found, expected, disturbance, share=SHARE):
         near, margin = expected.rates[max(first, 0):last + 1], TOLERANCE * max(expected.rates)
         return min(near) - margin <= rate <= max(near) + margin
 
-    factor = 2 if disturbance == "doubled budget" else 1
+    factor = 2 if "doubled budget" in disturbance else 1
     due = sum(is_due(rate, step / len(found.rates)) for step, rate in enumerate(found.rates))
     faults = {f"{len(found.rates) - due} of {len(found.rates)} rates": due < share * len(found.rates),
               f"{len(found.rates)} batches": not math.isclose(len(found.rates), factor * len(expected.rates),
@@ -367,9 +399,9 @@ def agrees_under(release, build, idiom, disturbance, expected):
         return False
 
 
-def check_row(build, name, idiom, disturbances=DISTURBANCES):
+def check_row(build, name, idiom, disturbances=None):
     expected, failures = under_ddp(build, idiom), []
-    for disturbance in disturbances:
+    for disturbance in disturbances or idiom.disturbances:
         found, warnings = in_job(build, idiom, disturbance)
         faults = differences(found, expected, disturbance)
         right = [one for one in RELEASES if faults and agrees_under(one, build, idiom, disturbance, expected)]

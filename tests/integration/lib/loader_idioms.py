@@ -5,10 +5,11 @@ import functools
 import itertools
 
 from lib import idioms
-from lib.idioms import BATCH, DISTURBANCES, EPOCHS, ITEMS, Idiom, note, plain
+from lib.idioms import BATCH, DISTURBANCES, DOUBLED_AND_UNEQUAL, EPOCHS, ITEMS, STEADY, Idiom, note, plain
 from lib.torch_jobs import torch
 
 # isort: split
+from rich.progress import track
 from torch.optim import lr_scheduler, swa_utils
 from tqdm import tqdm
 
@@ -45,7 +46,7 @@ def array_by_batch_index(own):
     for index, batch in enumerate(own.loader):
         own.train(batch)
         losses[index] = 1
-    if not own.learner.ended:
+    if not own.is_cut:
         note(mean=losses.mean().item())
 
 
@@ -69,14 +70,14 @@ def log_at_each_fifth(own):
 def next_in_a_range(own):
     batches = iter(own.loader)
     for _ in range(len(own.loader)):
-        if not own.train(next(batches)):
+        if not own.train(next(batches)) and own.is_cut:
             break
 
 
 def iterator_for_all_epochs(own):
     batches = vars(own).setdefault("batches", itertools.chain.from_iterable(itertools.repeat(own.loader)))
     for _ in range(len(own.loader)):
-        if not own.train(next(batches)):
+        if not own.train(next(batches)) and own.is_cut:
             break
 
 
@@ -93,12 +94,19 @@ def zip_with_a_cycle(own):
 def prefetcher(own):
     length, pairs = len(own.loader), itertools.pairwise(itertools.chain(own.loader, [None]))
     count = len([own.train(batch) for batch, _ in pairs])
-    if not own.learner.ended:
+    if not own.is_cut:
         note(mean=count / length)
 
 
 def slice_of_the_length(own):
     for batch in itertools.islice(own.loader, len(own.loader)):
+        own.train(batch)
+
+
+def look_on_one_rank(own):
+    for index, batch in enumerate(own.loader):
+        if index % 7 == 0 and torch.distributed.get_rank() == 0:
+            print(next(iter(own.loader)))
         own.train(batch)
 
 
@@ -120,6 +128,49 @@ def ramp_beside_a_scheduler(own):
             scheduler.step()
 
 
+def rate_by_epoch(bar, own):
+    for epoch in own.epochs():
+        for batch in bar(own.loader):
+            own.train(batch, 0.5 ** epoch)
+
+
+def rate_that_each_epoch_divides(own):
+    for epoch in own.epochs():
+        own.optimizer.param_groups[0]["lr"] /= 2 if epoch >= 2 else 1
+        for batch in own.loader:
+            own.train(batch)
+
+
+def printed_length(own):
+    print(len(own.loader), "batches per epoch")
+    rate_that_each_epoch_divides(own)
+
+
+def stored_length(own):
+    own.batches = len(own.loader)
+    rate_that_each_epoch_divides(own)
+
+
+def save_at_the_last_batch(is_read_before, own):
+    for epoch in own.epochs():
+        length = is_read_before and len(own.loader)
+        for count, batch in enumerate(own.loader, 1):
+            own.train(batch)
+            if count == (length or len(own.loader)):
+                own.save(f"last-{epoch}")
+        note(mean=count / (length or len(own.loader)))
+
+
+def step_limit(own):
+    """The examples of transformers and diffusers."""
+    steps = itertools.count(1)
+    for _ in own.epochs():
+        for batch in own.loader:
+            own.train(batch)
+            if next(steps) >= EPOCHS * ITEMS // BATCH // 2:
+                break
+
+
 LOADERS = {body.__name__: Idiom(plain(functools.partial(in_each_epoch, body)), DISTURBANCES) for body in (
     evaluation_after_training, evaluation_before_training, evaluation_that_reads_the_length_first,
     accuracy_over_the_dataset, array_by_batch_index, mean_after_training, progress_bar, log_at_each_fifth,
@@ -128,6 +179,18 @@ LOADERS = {body.__name__: Idiom(plain(functools.partial(in_each_epoch, body)), D
 LOADERS["evaluation_that_reads_the_length_first"] = Idiom(LOADERS["evaluation_that_reads_the_length_first"].run,
                                                           conflict="mean_after_training")
 LOADERS["ramp_beside_a_scheduler"] = Idiom(plain(ramp_beside_a_scheduler), DISTURBANCES)
+LOADERS["look_on_one_rank"] = Idiom(plain(functools.partial(in_each_epoch, look_on_one_rank)), DISTURBANCES, ranks=2)
+BARS = {"tqdm": tqdm, "rich": track, "tqdm_with_a_total": lambda loader: tqdm(iter(loader), total=len(loader))}
+LOADERS |= {f"rate_by_epoch_under_{name}": Idiom(plain(functools.partial(rate_by_epoch, bar)), DISTURBANCES)
+            for name, bar in BARS.items()}
+# The next rows keep a variable that a restart loses, or need exact lengths, which only a steady job has.
+WHOLE_RUNS = (*STEADY, "unequal speeds", DOUBLED_AND_UNEQUAL)
+LOADERS["printed_length"] = Idiom(plain(printed_length), WHOLE_RUNS, disturbances=WHOLE_RUNS)
+LOADERS["stored_length"] = Idiom(plain(stored_length), WHOLE_RUNS[:3], "table_from_an_earlier_length", WHOLE_RUNS)
+LOADERS["step_limit"] = Idiom(plain(step_limit), STEADY[:1], disturbances=("undisturbed", "unequal speeds"))
+LOADERS |= {f"save_at_the_last_batch_of_a_length_read_{where}": Idiom(
+    plain(functools.partial(save_at_the_last_batch, where == "before")), STEADY, disturbances=STEADY)
+    for where in ("before", "inside")}
 
 STEPS = EPOCHS * ITEMS // BATCH // 2
 # The arguments of each scheduler, for a run of n of its steps.

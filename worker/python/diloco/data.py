@@ -81,6 +81,7 @@ class Sampler(torch.utils.data.Sampler):
         self._taken = self._trained = 0  # Items of this learner so far; offsets count in the same way.
         self.lease_step = self.sequences  # The syncer sizes leases in multiples of this.
         self._iteration = None  # The one that the loader drew from last.
+        self._stepped = None  # The one that the last step has trained on.
         self._varies = False  # Whether steps are known to differ from `sequences`.
 
     @classmethod
@@ -137,8 +138,8 @@ class Sampler(torch.utils.data.Sampler):
         return items // self.ranks
 
     def __iter__(self):
-        begin, last = self._trained, self._iteration
-        if last is not None and last.drawn_at_step is not None:
+        begin, last = self._trained, self._stepped
+        if last is not None:
             is_complete = self._varies and last.drawn == last.end  # Then only the count lags.
             if is_complete or (self._drops_last and not self._whole_steps and last.end - begin < self._batch_items):
                 begin = max(begin, last.end)
@@ -253,6 +254,13 @@ class Sampler(torch.utils.data.Sampler):
         self.sequences = self._batch_items * accumulate  # In one step of the learner, all ranks together.
         self._ahead = (-(-self._ahead_batches // accumulate) + 1) * self.sequences
 
+    def _find_trained_iteration(self):
+        """A look at the data inside the training loop begins a newer iteration, on which the step has not trained."""
+        newest, last = self._iteration, self._stepped
+        if last is not None and last.steps_since_left is None and last.drawn > self._trained and (
+                last.drawn > last.drawn_at_step or newest.steps_since_left is not None):
+            self._iteration = last
+
     def _check_read(self):
         """Raises if the step that has just ended has trained on something else."""
         iteration = self._iteration
@@ -267,12 +275,13 @@ class Sampler(torch.utils.data.Sampler):
         count). `is_shared`: all processes have to call it together, so it is called only here and in `fill`."""
         self._take, self._is_shared = take, is_shared
         self._runs.clear()
-        self._taken, self._iteration = self._trained, None
+        self._taken, self._iteration, self._stepped = self._trained, None, None
         self.fill()
 
-    def trained(self):
-        """A step has trained on its items. Returns how many."""
-        count = self._step_items()
+    def trained(self, gather=lambda count: [count]):
+        """A step has trained on its items. Returns how many. `gather` returns each rank's argument: the count decides
+        when the ranks take positions together, and one that has looked at the data may not know a short step."""
+        count, self._stepped = int(min(gather(self._step_items()))), self._iteration
         self._trained += count
         while self._runs and self._runs[0][0] + self._runs[0][2] <= self._trained:
             self._runs.popleft()

@@ -9,6 +9,7 @@ import torch
 
 from . import chance
 from ._core import library, loader_lengths
+from ._core.display import is_displayed
 from ._core.epoch_length import EpochLength
 from ._core.epochs import STEPS_MIN, Epochs
 from ._core.learner import BaseLearner
@@ -155,6 +156,8 @@ class Learner(BaseLearner, Member):
             if self.ranks.is_leader:
                 self._begin_audit(given)
                 outcome.watch_torch_save()
+        if self.ended is not None:  # A loop that counts steps hears of the end only from its first step.
+            self._steps_after_end = -1
         self._loss = LateLoss()
 
     @property
@@ -172,7 +175,8 @@ class Learner(BaseLearner, Member):
 
         A training loop over the loader that was passed as `data` gets this learner's share of the epoch: as many
         batches as `len(loader)` said before it. A length that was read before this call stays, and no loop exceeds it.
-        Without such a loader, `step` returns False at the epoch's end. An epoch that is left early is yielded again.
+        Without such a loader, `step` returns False at the epoch's end. If a loop ends while the job has over half of
+        the epoch left, that epoch is yielded again, with a warning.
 
         Raises:
             Error: If the job has no token budget, or the script takes no step in an epoch."""
@@ -185,11 +189,11 @@ class Learner(BaseLearner, Member):
         state, loader, kind = self._state, self._loader, type(self._loader)
         length = None if loader is None else self._epoch_length(count)
         epochs = self._epochs = Epochs(count, self.info.token_budget, self._progress.tokens, state.epoch, length,
-                                       self.ranks.any)
+                                       self.ranks.gather_numbers)
         if loader is not None:
             methods = {"__iter__": lambda _: epochs.batches(lambda: kind.__iter__(loader))}
             if length is not None:
-                methods["__len__"] = lambda _: length.read(epochs.loop)
+                methods["__len__"] = lambda _: length.read(epochs.loop, is_displayed())
             _set_class(loader, type(kind.__name__, (kind,), methods))
             if length is not None and state.schedule is not None:
                 state.schedule.replace_functions(length.shield)
@@ -205,9 +209,11 @@ class Learner(BaseLearner, Member):
                                      "earlier epoch, that epoch's files are missing", epochs.number)
                 was_main = self.is_main
                 if self._steps == steps and self.ended is None:
-                    raise library.Error("an epoch has passed without a call of learner.step, so the job cannot end")
-                if self._has_trained_its_part():  # The loop's last batches took no step.
-                    self._await_budget()
+                    raise library.Error("an epoch has passed without a call of learner.step, so the job cannot end: "
+                                        "remove a step limit or a break of the script's own")
+                if self.ended is None and epochs.may_wait:
+                    self._await_others()
+                epochs.is_over |= self.ended is not None  # The script may have closed the learner.
                 epochs.advance()
                 if loader is None and epochs.is_behind and self._steps - steps > STEPS_MIN:
                     library.warn_once("the script's epochs last longer than the job's, so the last ones will not "
@@ -238,7 +244,9 @@ class Learner(BaseLearner, Member):
             self._steps += 1
         elif self.has_result and not self._exchange.is_closed:
             self._undo_step()
-        return self.ended is None and not (self._epochs and self._epochs.is_over and self._loader is None)
+        if self.ended is not None:
+            return self._epochs is not None and self._epochs.is_finishing
+        return not (self._epochs and self._epochs.is_over and self._loader is None)
 
     def _measure(self, tokens: int, loss: Any) -> _Report:
         used, self._steps = self._data.trained(), self._steps + 1
@@ -254,22 +262,23 @@ class Learner(BaseLearner, Member):
     def _exchange_step(self, report: _Report) -> None:
         self._advance(report.tokens, lambda: self._step(*report))
         self._raise_if_lost()
-        if self._has_trained_its_part():
+        if self.ended is None and self._epochs is not None and self._epochs.has_last_batch:
+            self._await_others()
+        elif self._has_spent_the_budget_alone():
             self._await_budget()
 
     def _follow_job(self) -> None:
-        if self.ended is None:
+        if self.ended is None or (self._epochs is not None and self._epochs.is_finishing):
             self._state.follow(self.progress, self._progress.own / self._steps, self.info, self._epochs)
             self._data.fill()
         self._source = Source.LOOP
 
-    def _has_trained_its_part(self) -> bool:
-        """Further steps until the job's end would repeat the last epoch, or run past the end of a table of rates."""
-        epochs, budget = self._epochs, self.info.token_budget
-        if self.ended is not None or self._progress.tokens < budget or not (epochs and epochs.is_last and epochs.loop):
-            return False
-        is_alone = self.info.sharing_learners == 1 and self._progress.certain >= budget
-        return epochs.is_complete or bool(is_alone and epochs.length and epochs.loop.drawn == epochs.length.planned)
+    def _has_spent_the_budget_alone(self) -> bool:
+        """Further steps until the job's end would run past the end of a table of rates."""
+        epochs, info = self._epochs, self.info
+        is_spent = self.ended is None and info.sharing_learners == 1 and self._progress.certain >= info.token_budget
+        return bool(is_spent and epochs and epochs.is_last and epochs.loop and (
+            epochs.is_complete or (epochs.length and epochs.loop.drawn == epochs.length.planned)))
 
     def _advance(self, tokens, step):
         """The leader tells libdiloco of a step, and all processes do what is due."""
@@ -281,8 +290,9 @@ class Learner(BaseLearner, Member):
         self._publish()
         self._progress.step(tokens, self.info.tokens_all)
         if self._epochs is not None:
-            self._epochs.step(self._progress.tokens, self.ended is not None, tokens)
-            self._steps_after_end = -1  # A loader that reads ahead yields one more batch.
+            self._epochs.step(self._progress.tokens, self.ended is not None, tokens,
+                              may_finish=self.has_result and self._data.outlasts_the_job)
+            self._steps_after_end = -1 - self._epochs.is_finishing  # A loader that reads ahead yields one more batch.
         if self.ended is not None:
             self._data.end()
             self._finish()
@@ -313,6 +323,13 @@ class Learner(BaseLearner, Member):
         self._lead(lambda: self._link.call("restore"))
         self._publish()
         self._copies.resume(is_final=True)
+        if self._epochs is not None and self._epochs.is_finishing:  # The script has been promised these batches.
+            self._data.trained()
+            self._epochs.step(self._progress.tokens, has_ended=False)
+            if self._state.schedule is not None:
+                self._state.schedule.stepped(self._state.steps)
+            self._follow_job()
+            return
         self._steps_after_end += 1
         if self._steps_after_end == 1:
             library.log.warning("the script trains on after the end of the job; step() undoes that and restores the final "

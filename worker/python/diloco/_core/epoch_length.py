@@ -5,7 +5,9 @@ others, so it is planned. What the plan means depends on when the script reads t
 
     before Learner.epochs   The length stays one whole pass, and no loop exceeds it.
     before the loop         The plan is a promise. The next epoch's plan makes up for its error.
-    only inside the loop    Once the job leaves the plan, `index / length` is the job's position in the epoch.
+    only inside the loop    While the job is off the plan, `index / length` is the job's position in the epoch.
+
+A length that is only displayed (display.py) does not count as read.
 """
 from __future__ import annotations
 
@@ -16,6 +18,8 @@ from collections.abc import Callable
 from .library import announce, warn_once
 
 SLACK_OF_EPOCH, SLACK_OF_JOB, SLACK_STEPS = 0.05, 0.01, 2  # How far the job may stray from the plan.
+# In a disturbed job the last plans overstate by so much, since that epoch comes again if they add up to too little.
+MARGIN_OF_EPOCH, MARGIN_OF_JOB = 0.15, 0.03
 # The first plan assumes that an epoch is one pass. A promise is broken if it would last longer than both of these.
 OVERRUN_EPOCHS, OVERRUN_OF_JOB = 2.5, 0.05
 LAST_EPOCH_MIN = 0.3  # It is also broken if it would outlast the job, once only this share of the last epoch is left.
@@ -25,7 +29,7 @@ LENGTH_MIN = 100  # Or half a share. Scripts accumulate batches, and log at ever
 
 @dataclasses.dataclass
 class Loop:
-    """One iteration over the loader. It is a training loop from its first step on."""
+    """An iteration over the loader on which steps are taken."""
 
     drawn: int = 0
     limit: float = math.inf
@@ -43,16 +47,18 @@ class EpochLength:
         passes: The passes over the data in an epoch, as far as they are known.
 
     Attributes:
-        holds: Whether the job has kept to the plan in this epoch.
+        holds: Whether the job keeps to the plan.
+        slack: The share of an epoch by which it may stray.
+        reads_ahead: Whether the training loop draws a batch before it trains on the previous one.
         is_read: Whether the script has read the length in this epoch.
         is_passing: Whether the latest loop takes no steps.
     """
 
     def __init__(self, whole: int, learners: int, count: int, is_fixed: bool, passes: float = 1.0) -> None:
         self.whole, self.is_fixed, self.passes = whole, is_fixed, passes
-        self._count, self._slack = count, min(SLACK_OF_EPOCH, SLACK_OF_JOB * count)
+        self.learners, self._count, self.slack = learners, count, min(SLACK_OF_EPOCH, SLACK_OF_JOB * count)
         self.planned = self._value = self._share = max(math.ceil(passes * whole / learners - 1e-6), 1)
-        self._margin = self._slack * (learners > 1)  # The job's end should cut the last loop, or its epoch comes again.
+        self._planned_share, self._first_step, self.reads_ahead = self._share, 0, False
         self._start = self._own = 0.0
         self._trained, self._step_batches = 0, 1
         self.holds = True
@@ -61,13 +67,15 @@ class EpochLength:
         if is_fixed and learners > 1:
             announce("len(loader) stays %d, while this learner's loops get about %d batches", whole, self._share)
 
-    def read(self, loop: Loop | None) -> int:
+    def read(self, loop: Loop | None, is_displayed: bool = False) -> int:
         """Return len(loader), given this epoch's training loop."""
+        if is_displayed:
+            return self.whole if self.is_passing else self.reported(loop)
         if self._in_schedule or self.is_passing:
             self._is_outdated = False
             return self.whole
         is_after = loop is not None and not loop.is_open
-        is_shared = self._share < (1 - self._slack) * self.whole
+        is_shared = self._share < (1 - self.slack) * self.whole
         if self.is_fixed and is_after and loop and loop.limit < self.whole and (is_shared or not loop.is_final):
             warn_once("len(loader) stays %d, since it may have been read before learner.epochs, but this learner's "
                       "training loop had %d batches: for a mean, count the batches", self.whole, loop.drawn)
@@ -96,11 +104,12 @@ class EpochLength:
 
         return shielded
 
-    def plan(self, position: float, is_last: bool) -> None:
+    def plan(self, position: float, should_overstate: bool) -> None:
         """Plan the rest of an epoch of which the job has trained the share `position`. It is negative if the learner
         is ahead of the job, and above 1 if it is behind."""
-        rest = 1 - position * (abs(position) > self._slack or not self.holds) + self._margin * is_last
-        self.planned = max(round(rest * self._share), self._shortest)
+        margin = min(MARGIN_OF_EPOCH, MARGIN_OF_JOB * self._count) * (should_overstate and self.learners > 1)
+        rest = 1 - position * (abs(position) > self.slack or not self.holds) + margin
+        self.planned, self._planned_share = max(round(rest * self._share), self._shortest), self._share
 
     def begin(self, position: float) -> None:
         """Call before each epoch's loops, and after the last ones."""
@@ -117,13 +126,19 @@ class EpochLength:
 
     def step(self, drawn: int, position: float, own: float) -> None:
         """Note a step of the training loop. `own` is the share of an epoch that it has trained."""
+        if 0 < self._trained == self._first_step < drawn:
+            self.reads_ahead = drawn - self._trained < self._first_step
+        self._first_step = self._first_step if self._trained else drawn
         self._step_batches, self._trained, self._own = max(drawn - self._trained, 1), drawn, self._own + own
         self.is_passing, self._read_between = False, 0
         self.passes = drawn / (self._own * self.whole) if self._own else self.passes
         error = abs(drawn - position * self.planned)
-        self.holds &= error <= max(self._slack * self.planned, SLACK_STEPS * self._step_batches)
-        if not self.holds and position > max(self._start, 0):
-            if (position - self._start > MEASURED_SHARE and drawn >= MEASURED_BATCHES) or drawn >= self.planned:
+        self.holds = error <= max(self.slack * self.planned, SLACK_STEPS * self._step_batches)
+        if self.holds:  # Late reports make a job seem to stray for a while.
+            self._value, self._share = self.planned, self._planned_share
+        elif position > max(self._start, 0):
+            is_measured = position - self._start > MEASURED_SHARE - self.slack and drawn >= MEASURED_BATCHES
+            if is_measured or drawn >= self.planned:
                 self._share = max(round(drawn / (position - self._start)), 1)
             self._value = max(round(drawn / position), drawn + 1, self._shortest)
 
@@ -131,12 +146,17 @@ class EpochLength:
         """Call once the job is past this epoch. Return whether the loop must end, or whole epochs would never come."""
         lasts = self.planned / self._share
         takes_last = (number + position >= self._count - LAST_EPOCH_MIN
-                      and number + self._start + lasts >= self._count - self._slack)
+                      and number + self._start + lasts >= self._count - self.slack)
         if lasts + min(self._start, 0) <= max(OVERRUN_EPOCHS, OVERRUN_OF_JOB * self._count) and not takes_last:
             return False
         warn_once("a training loop has ended with its epoch after %d batches, although len(loader) was %d before it: "
                   "count the batches, or give training.tokenBudget one pass per epoch", self._trained, self.planned)
         return True
+
+    @property
+    def rest_max(self) -> float:
+        """The most batches that a loop gets after the job's end."""
+        return max(SLACK_OF_JOB * self._count * self._share, SLACK_STEPS * self._step_batches)
 
     @property
     def is_padded(self) -> bool:

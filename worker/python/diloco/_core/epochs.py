@@ -1,14 +1,34 @@
-"""Divides a job's token budget into epochs, and ends a loader's iteration with each."""
+"""Divides a job's token budget into epochs, and ends a loader's iteration with each.
+
+One rank alone may look at the data or read its length. So the ranks agree at each step on which loop trains, and all
+that decides about a loop's end follows from that and from the job's tokens."""
 from __future__ import annotations
 
+import dataclasses
 import math
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
-from .epoch_length import EpochLength, Loop
+from .epoch_length import SLACK_OF_JOB, SLACK_STEPS, EpochLength, Loop
+from .library import warn_once
 
 # An epoch that begins late has so many steps, which tells per-epoch schedulers from per-step ones.
 STEPS_MIN = 2
+AHEAD_MAX = 0.5  # A learner runs so many epochs ahead of the job rather than repeat one.
+_STARTS, _HAS_READ = 1, 2  # What a rank tells the others at a step.
+
+
+@dataclasses.dataclass(eq=False)
+class _Iteration:
+    """One rank's iteration over the loader. It has a `loop` once a step has trained on it."""
+
+    drawn: int = 0
+    is_promised: bool = False
+    loop: Loop | None = None
+
+    @property
+    def has_limit(self) -> bool:
+        return self.loop is not None and self.loop.limit < math.inf
 
 
 class Epochs:
@@ -18,27 +38,34 @@ class Epochs:
         tokens: The job's tokens so far.
         resumed: The epoch of the learner whose state this one continues, if any.
         length: The batches in an epoch, if the loader has a length.
-        on_any_rank: A collective. Often only one rank reads the length, for its progress bar.
+        gather: A collective that returns a number of each rank.
 
     Attributes:
         loop: The current epoch's training loop.
+        is_even: Whether all learners have trained as much as this one. Its own count then gives the job's position
+            exactly, whereas the syncer's reports are late.
     """
 
     def __init__(self, count: int, budget: int, tokens: float, resumed: int | None, length: EpochLength | None = None,
-                 on_any_rank: Callable[[bool], bool] = bool) -> None:
+                 gather: Callable[[float], list[float]] = lambda number: [number]) -> None:
         self.count, self._budget, self._tokens, self.length = count, budget, tokens, length
-        self._steps, self.is_over, self._on_any_rank = 0, False, on_any_rank
+        self._steps, self.is_over, self._gather = 0, False, gather
+        self._even_tokens, self._step_tokens, self.is_even = tokens, 0, True
+        self._is_late = tokens > SLACK_OF_JOB * budget
         # Epoch and schedulers must agree, and the other learner may have been just before or after a boundary.
         self.number = min(resumed, count - 1) if resumed is not None and abs(resumed - self._due) <= 1 else self._due
         self._steps_min = STEPS_MIN if tokens > 0 else 0
+        self._has_read = self._has_repeated = False
         self.loop: Loop | None = None
-        self._newest: Loop | None = None
+        self._drawing: list[_Iteration] = []  # The open ones that have drawn since the last step, the latest last.
+        self._training: list[_Iteration] = []
         self._begin(should_plan=True)
 
-    def step(self, tokens: float, has_ended: bool, own_tokens: int = 0) -> None:
-        self._steps, self._tokens = self._steps + 1, tokens
-        if self._newest is not None and self._newest.is_open and not (self.loop and self.loop.is_open):
-            self._train_on(self._newest)
+    def step(self, tokens: float, has_ended: bool, own_tokens: int = 0, may_finish: bool = False) -> None:
+        """Call on every rank. `may_finish`: a loop that is nearly complete may outlast the job's end."""
+        self._steps += 1
+        self._locate(tokens, own_tokens)
+        self._find_loop()
         is_due, loop, length = self.is_behind, self.loop, self.length
         if self.is_over and not has_ended:
             return
@@ -50,56 +77,135 @@ class Epochs:
                 is_due = loop.drawn >= length.planned and not self.is_last
         self.is_over = has_ended or (is_due and self._steps >= self._steps_min)
         if self.is_over and loop is not None:
-            loop.limit, loop.is_final = loop.drawn, has_ended
+            rest = self._last_batch - loop.drawn
+            finishes = may_finish and length is not None and 0 < rest <= length.rest_max
+            loop.limit, loop.is_final = self._last_batch if finishes else loop.drawn, has_ended
 
-    def _train_on(self, loop: Loop) -> None:
-        earlier, self.loop, length = self.loop, loop, self.length
+    def _locate(self, tokens: float, own_tokens: int) -> None:
+        self._tokens = tokens
+        if self.length is not None:
+            self._step_tokens = max(self._step_tokens, own_tokens * self.length.learners)
+            self._even_tokens += own_tokens * self.length.learners
+            slack = max(self.length.slack * self._budget / self.count, SLACK_STEPS * self._step_tokens)
+            self.is_even = abs(self._even_tokens - tokens) <= slack
+            self._tokens = self._even_tokens if self.is_even else tokens
+
+    def _find_loop(self) -> None:
+        """A rank that keeps a second iterator open cannot tell at once which one trains. Both count until it shows."""
+        drawing, self._drawing = self._drawing, []
+        if continuing := [one for one in self._training if one in drawing]:
+            self._train_on(continuing, self.loop)
+        starts = bool(drawing) and not (self.loop and self.loop.is_open)
+        has_read = self.length is not None and self.length.is_read
+        told = [int(number) for number in self._gather(_STARTS * starts + _HAS_READ * has_read)]
+        self._has_read |= any(number & _HAS_READ for number in told)
+        if all(number & _STARTS for number in told):
+            _, drawn = min(zip(self._gather(len(drawing)), self._gather(drawing[-1].drawn)))
+            is_promised = any(self._gather(any(one.is_promised for one in drawing)))
+            self._train_on(drawing, self._new_loop(int(drawn), is_promised))
+
+    def _train_on(self, iterations: list[_Iteration], loop: Loop | None) -> None:
+        for one in (*self._training, *iterations):
+            one.loop = loop if one in iterations else None
+        self._training, self.loop = iterations, loop
+
+    def _new_loop(self, drawn: int, is_promised: bool) -> Loop:
+        earlier, length = self.loop, self.length
         if length is not None and length.is_fixed:
-            loop.limit, loop.is_promised = length.whole, False
-        elif length is not None and earlier is not None and earlier.drawn >= earlier.limit:
-            loop.limit, length.is_passing = earlier.drawn, False  # A second phase, as for a GAN's other half.
-            loop.is_promised = earlier.is_promised
-        elif length is not None:
-            loop.is_promised = earlier is None and self._on_any_rank(loop.is_promised)
-            loop.limit = length.planned if loop.is_promised else math.inf
+            return Loop(drawn, length.whole)
+        if length is not None and earlier is not None and earlier.drawn >= earlier.limit:
+            length.is_passing = False  # A second phase, as for a GAN's other half.
+            return Loop(drawn, earlier.drawn, is_promised=earlier.is_promised)
+        if length is not None and earlier is None and is_promised:
+            return Loop(drawn, length.planned, is_promised=True)
+        return Loop(drawn)
 
     def advance(self) -> None:
-        """Begin the next epoch, or the same one again if the script's loop has ended before it. None is skipped."""
-        is_promised = self.loop is not None and self.loop.is_promised
-        moves_on = self.is_over or (is_promised and (self.is_behind or (self.is_complete and not self.is_last)))
+        """Begin the next epoch, or the same one again if the job has most of it left. None is skipped."""
+        keeps_promise = self.loop is not None and self.loop.is_promised and self.is_complete
+        moves_on = self.is_over or (not self.is_last and (keeps_promise or self.position >= 1 - AHEAD_MAX))
         if moves_on:
             self.number, self.is_over = self.number + 1, False
             self._steps_min = self._steps + STEPS_MIN * self.is_behind
+        else:
+            self._has_repeated |= self.is_last
+            warn_once("an epoch comes again, because %s", self._cause_of_repeat())
         self._begin(should_plan=moves_on or self.is_complete)
 
+    def _cause_of_repeat(self) -> str:
+        if not self.is_complete:
+            return ("the script has left its loop long before the job's epoch ended: remove a step limit or a break of "
+                    "its own, and let training.tokenBudget end the job")
+        if self.length is not None and self.length.is_fixed:
+            return ("no loop may exceed the len(loader) that was read before learner.epochs, and this learner's share "
+                    "is larger: read the length inside the epoch, or count steps and use learner.progress")
+        return ("the last loop had the len(loader) batches that were read before it, and the other learners have not "
+                "trained the rest of the budget: count steps and use learner.progress")
+
     def _begin(self, should_plan: bool) -> None:
-        if self.loop is not None:  # The script may keep its iterator for the next epoch.
-            self.loop.drawn, self.loop.limit = 0, math.inf
-        self.loop = self._newest = None
+        for one in self._training:  # The script may keep its iterator for the next epoch.
+            one.drawn = 0
+        self._train_on([], None)
+        self._drawing = []
         if self.length is not None:
             if should_plan:
-                self.length.plan(self.position, self.is_last)
+                self.length.plan(self.position, self.is_last and (self._is_late or not self.is_even))
             self.length.begin(self.position)
 
     def batches(self, iterate: Callable[[], Iterable[Any]]) -> Iterator[Any]:
         """Yield batches up to the limit that steps set. A loop without steps gets one pass."""
-        loop, length, steps = Loop(), self.length, -1
-        while steps < 0 or (steps != self._steps and (not self.is_over or loop.limit < math.inf)):
-            steps, loop.is_open = self._steps, True
-            try:
+        own, steps = _Iteration(), -1
+        try:
+            while steps < 0 or (steps != self._steps and (not self.is_over or own.has_limit)):
+                steps = self._steps
                 for batch in iterate():
-                    if length is not None and loop.drawn == 0:
-                        loop.is_promised, length.is_passing = length.is_read, self.loop is not None
-                    loop.drawn, self._newest = loop.drawn + 1, loop
+                    self._draw(own)
                     yield batch
-                    if loop.drawn >= loop.limit:
+                    if own.loop is not None and own.drawn >= own.loop.limit:
                         return
-            finally:
-                loop.is_open = False
-                if length is not None and loop is self._newest:
-                    length.is_passing = False
-        if length is not None and loop is not self.loop:
-            length.end_pass()
+        finally:
+            if own.loop is not None:
+                own.loop.is_open = False
+            if self.length is not None and self._drawing[-1:] == [own]:
+                self.length.is_passing = False
+            self._drawing = [one for one in self._drawing if one is not own]
+        if self.length is not None and own.loop is None:
+            self.length.end_pass()
+
+    def _draw(self, own: _Iteration) -> None:
+        if self.length is not None and own.drawn == 0:
+            own.is_promised = self.length.is_read
+        if self.length is not None and (own.drawn == 0 or own.loop is not None):
+            self.length.is_passing = self.loop is not own.loop
+        own.drawn += 1
+        self._drawing = [*(one for one in self._drawing if one is not own), own]
+        if own.loop is not None:
+            own.loop.drawn, own.loop.is_open = own.drawn, True
+
+    @property
+    def _last_batch(self) -> float:
+        """The count at which the script expects its last loop to end; infinite if it has no such expectation."""
+        loop, length = self.loop, self.length
+        if not self.is_last or loop is None or length is None:
+            return math.inf
+        is_planned = self._has_read and self.is_even and length.holds
+        return length.planned if is_planned and loop.limit == math.inf else loop.limit
+
+    @property
+    def has_last_batch(self) -> bool:
+        """Whether the step that has just ended has trained on the batch that the script takes for its last."""
+        return (self.may_wait and self.loop is not None and self.loop.drawn == self._last_batch
+                and self.length is not None and not self.length.reads_ahead)
+
+    @property
+    def may_wait(self) -> bool:
+        """Whether a learner whose loop has ended should wait for the job's end rather than repeat the last epoch."""
+        return self.is_last and self.position >= 1 - AHEAD_MAX and not self._has_repeated
+
+    @property
+    def is_finishing(self) -> bool:
+        """Whether the job has ended, and the training loop still gets its last batches."""
+        return self.loop is not None and self.loop.is_final and not self.is_complete
 
     @property
     def is_complete(self) -> bool:

@@ -2,6 +2,7 @@
 from __future__ import annotations
 
 import contextlib
+import enum
 import functools
 import math
 import sys
@@ -12,6 +13,7 @@ from typing import Any
 from . import library
 from .audit import Audit
 from .checks import Checks, Data
+from .epoch_length import SLACK_OF_JOB
 from .epochs import Epochs
 from .member import BaseMember
 from .progress import Progress
@@ -26,13 +28,24 @@ IDLE_SECONDS_MAX, ENDING_SECONDS_MAX, IDLE_STEP_SECONDS = 15.0, 1800.0, 0.01
 FINAL_PUSHES_MAX = 3  # Per fragment, from a spent budget to the end: a late one, the open round's and the last.
 PLANNED_FLUSH_SECONDS = 60.0  # For the last pushes of the learner that stores its state before a suspension.
 VOTE_SECONDS = 1.0  # A vote to finish is repeated, since a syncer forgets it with the connection.
+# The other learners have stopped training if the job's tokens stand still for so many heartbeats and own steps.
+STALL_HEARTBEATS, STALL_STEPS, LOOK_SECONDS = 2, 10, 0.05
+
+
+class _Job(enum.IntEnum):
+    """What a learner sees while it waits for the others."""
+
+    TRAINS = 0
+    ENDS = 1  # Or this learner must leave.
+    STALLS_NEAR_ITS_END = 2
+    STALLS = 3
 
 
 class BaseLearner(BaseMember):
     """A subclass sets `_progress` and `_notice` once it has joined, and counts its own `_steps`."""
 
     _LOOP_ENDS = "step() returns False"
-    _has_waited = False
+    _has_waited, _waited_at = False, -1
     _progress: Progress
     _notice: Any = None
     _audit: Audit | None = None
@@ -154,6 +167,44 @@ class BaseLearner(BaseMember):
             self._has_waited = True
             self._await_end()
 
+    def _await_others(self) -> None:
+        """This learner has trained its last batch. Wait while the others train theirs, and end the job if all together
+        leave only a trifle of the budget. If they leave more, return to training."""
+        if self._waited_at == self._steps:
+            return
+        self._has_waited, self._waited_at = True, self._steps
+        with self.paused():
+            job = self._watch_job()
+        if job is _Job.ENDS:
+            self._await_end()
+        if job is not _Job.STALLS and self.ended is None:
+            self._vote_due = 0.0
+            self._await_end()
+
+    def _watch_job(self) -> _Job:
+        """Takes no steps, since the pushes of an idle learner would dilute the others'."""
+        info, budget, most, moved = library.Info(), self.info.token_budget, 0, time.monotonic()
+        patience = (STALL_HEARTBEATS * self.settings.get("sync.heartbeatSeconds", IDLE_SECONDS_MAX)
+                    + STALL_STEPS * self._notice.step_seconds)
+
+        def look() -> tuple[int, bytes]:
+            nonlocal most, moved
+            self._link.call("look", info)
+            tokens, now = max(info.tokens_all, self._progress.certain), time.monotonic()
+            most, moved = (tokens, now) if tokens > most else (most, moved)
+            if (tokens >= budget or self._link.library.diloco_is_ending(self._link.handle) or self._notice.is_heeded
+                    or self._state.should_leave):
+                return _Job.ENDS, b""
+            is_near = tokens >= (1 - SLACK_OF_JOB) * budget
+            if info.sharing_learners == 1 or now - moved > patience + (0 if is_near else IDLE_SECONDS_MAX):
+                return _Job.STALLS_NEAR_ITS_END if is_near else _Job.STALLS, b""
+            time.sleep(LOOK_SECONDS)
+            return _Job.TRAINS, b""
+
+        while (job := _Job(self._same(look)[0])) is _Job.TRAINS:
+            self._notice.step(self.ranks)
+        return job
+
     def _await_end(self) -> None:
         """Takes part in the job's last rounds without training."""
         began, pushes = time.monotonic(), self.info.pushes_total
@@ -166,7 +217,7 @@ class BaseLearner(BaseMember):
             now = time.monotonic()
             if self._vote_due is not None and self.info.pushes_total == pushes:
                 asked = now  # A vote leaves with the next push, which can be a whole interval away.
-            if not 0 < self.info.token_budget <= self.info.tokens_all:
+            if self._vote_due is not None or not 0 < self.info.token_budget <= self.info.tokens_all:
                 within_budget = self.info.pushes_total
             goes_on = (now - asked >= IDLE_SECONDS_MAX
                        or self.info.pushes_total - within_budget > FINAL_PUSHES_MAX * self._exchange.fragments)

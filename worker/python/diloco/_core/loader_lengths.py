@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from . import patches
+from .display import is_displayed
 
 _measured: weakref.WeakValueDictionary[int, Any] = weakref.WeakValueDictionary()
 _probes: list[list[Any]] = []  # While the package itself asks, the objects that are reached go here instead.
@@ -37,7 +38,7 @@ def _kinds(data: Any) -> tuple[type, ...]:
 def _length(original: Any, loader: Any) -> Any:
     if _probes:
         _probes[-1].append(loader)
-    else:
+    elif id(loader) not in _measured and not is_displayed():
         _measured[id(loader)] = loader
     return original(loader)
 

@@ -62,6 +62,11 @@ class Notice:
         passed = time.monotonic() - self._came_at if self.came else 0.0
         return max(FLUSH_SHARE * self._grace - passed, FLUSH_SECONDS_MIN)
 
+    @property
+    def step_seconds(self) -> float:
+        """The longest of the recent steps."""
+        return self._step_seconds
+
     def seconds_left(self) -> float:
         """Return the time until the process is killed, which is infinite without a notice."""
         if self.came:

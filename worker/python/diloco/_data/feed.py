@@ -125,10 +125,18 @@ class Feed:
             self._hooks.pop().remove()
 
     def trained(self) -> int:
-        """Return how many positions the step that has just ended has used."""
-        if isinstance(self._source, Sampler) and self._ranks.is_leader:
+        """Return how many positions the step that has just ended has used. Call on every rank."""
+        if not isinstance(self._source, Sampler):
+            return 0 if self._source is None else int(self._source.trained())
+        self._source._find_trained_iteration()
+        if self._ranks.is_leader:
             self._source._check_read()
-        return 0 if self._source is None else int(self._source.trained())
+        return int(self._source.trained(self._ranks.gather_numbers))
+
+    @property
+    def outlasts_the_job(self) -> bool:
+        """Whether a loop can go on drawing batches after `end`."""
+        return isinstance(self._source, Sampler)
 
     def script_pass_length(self) -> int:
         """Return the length of a pass if the script's own sampler permutes the data; otherwise 0."""
