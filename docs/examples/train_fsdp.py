@@ -6,6 +6,8 @@
 
 Arguments: a text file, and optionally a folder for the weights. crds/samples/sharded.yaml starts it on a cluster.
 The lines marked with (+) make it a learner. Outside a job they do nothing."""
+import itertools
+import math
 import os
 import sys
 
@@ -32,6 +34,13 @@ def save(model, folder):
         os.replace(part, os.path.join(folder, "model.pt"))
 
 
+def passes(loader, sampler):
+    """Yields batches without end. A job chooses their order itself, and covers the data once in each pass."""
+    for number in itertools.count():
+        sampler.set_epoch(number)
+        yield from loader
+
+
 def main():
     device = "cuda" if torch.cuda.is_available() else "cpu"
     if device == "cuda":
@@ -44,19 +53,28 @@ def main():
         fully_shard(block, mesh=mesh)
     fully_shard(model, mesh=mesh)
     dataset, folder = Text(*sys.argv[1:2]), sys.argv[2] if len(sys.argv) > 2 else None
-    loader = DataLoader(dataset, batch_size=4, sampler=DistributedSampler(dataset), drop_last=True)
+    sampler = DistributedSampler(dataset)
+    loader = DataLoader(dataset, batch_size=4, sampler=sampler, drop_last=True)
+    steps = len(loader)  # The length of a run without a job.
+    if steps == 0:
+        sys.exit("the text is too short for one batch")
     optimizer = torch.optim.AdamW(model.parameters(), lr=0.003)
     learner = diloco.Learner(model, data=loader, optimizer=optimizer)  # (+)
-    for _ in learner.epochs(1):  # In place of range(1).
-        for step, batch in enumerate(loader, 1):
-            batch = batch.to(device)
-            loss = nn.functional.cross_entropy(model(batch[:, :-1]).flatten(0, 1), batch[:, 1:].flatten())
-            loss.backward()
-            optimizer.step()
-            optimizer.zero_grad()
-            if step % 50 == 0 and dist.get_rank() == 0:
-                print(f"step {step}  loss {loss.item():.3f}", flush=True)
-            learner.step(tokens=batch[:, 1:].numel(), loss=loss)  # (+)
+    for step, batch in enumerate(passes(loader, sampler), 1):
+        progress = (step - 1) / steps
+        progress = learner.progress if learner.in_job else progress  # (+)
+        optimizer.param_groups[0]["lr"] = 0.003 * (0.55 + 0.45 * math.cos(math.pi * progress))
+        batch = batch.to(device)
+        loss = nn.functional.cross_entropy(model(batch[:, :-1]).flatten(0, 1), batch[:, 1:].flatten())
+        loss.backward()
+        optimizer.step()
+        optimizer.zero_grad()
+        if step % 50 == 0 and dist.get_rank() == 0:
+            print(f"step {step}  loss {loss.item():.3f}", flush=True)
+        goes_on = step < steps
+        goes_on = learner.step(tokens=batch[:, 1:].numel(), loss=loss) and (learner.in_job or goes_on)  # (+)
+        if not goes_on:
+            break
     folder = folder if learner.has_result else None  # (+)
     if folder:
         save(model, folder)

@@ -159,7 +159,39 @@ def test_readme_and_pytorch_guide(build: str) -> None:
         run.ask("check", "guide.yaml", "--", "python3", "train.py")
 
 
+def test_the_loop_that_counts_steps(build: str) -> None:
+    """It ends by itself outside a job. In a job whose budget pays for three passes, it trains on each item as often."""
+    loop = printed("docs/pytorch.md", r"^```python\n([^`]+learner.in_job[^`]+)```")[0]
+    head = SCRIPT_HEAD + textwrap.dedent("""
+        import itertools
+        import diloco
+
+        def note(_, inputs):
+            with open("seen", "a") as file:
+                file.write("".join(f"{row[0] + 32 * row[1]}\\n" for row in inputs[0].tolist()))
+
+        model.register_forward_pre_hook(note)
+        loader = torch.utils.data.DataLoader(torch.tensor([[i % 32, i // 32] for i in range(1024)]), 16, shuffle=True)
+        max_steps, get_lr = 100, lambda progress: 0.05 * (1 - progress)
+        """)
+    job = {"apiVersion": "diloco.dev/v1alpha1", "kind": "DecoupledDiLoCoJob", "metadata": {"name": "steps"},
+           "spec": {"training": {"tokenBudget": 3 * 1024 * 2}, "learners": {"replicas": 2}}}
+    run = Run(build, None, ["--", sys.executable, "train.py"])
+    (run.folder / "job.json").write_text(json.dumps(job))
+    (run.folder / "train.py").write_text(head + loop)
+    subprocess.run([sys.executable, "train.py"], cwd=run.folder, check=True, timeout=stretched(180))
+    check(len((seen := run.folder / "seen").read_text().split()) == 100 * 16, "it has not ended after max_steps")
+    seen.unlink()
+    (run.folder / "model.pt").unlink()
+    with run:
+        run.exit(180)
+        counts = np.bincount(list(map(int, seen.read_text().split())), minlength=1024)
+        check(run.report()["phase"] == "Succeeded" and (run.folder / "model.pt").exists(), run.text())
+        check(counts.min() >= 3 and "warning" not in run.text(), f"{np.bincount(counts)}: {run.text()}")
+
+
 if __name__ == "__main__":
     os.environ["PATH"] = f"{pathlib.Path(sys.executable).parent}:{os.environ['PATH']}"
     os.environ["PYTHONPATH"] = str(ROOT / "worker/python")
-    main([test_quickstart, test_built_in_trainer, test_readme_and_pytorch_guide, test_the_papers_recipe_trains])
+    main([test_quickstart, test_built_in_trainer, test_readme_and_pytorch_guide, test_the_loop_that_counts_steps,
+          test_the_papers_recipe_trains])

@@ -36,6 +36,8 @@ def test_the_default_image_has_the_tested_pytorch(build):
         image = learner(me.render()[0])["image"]
         version = ".".join(torch.__version__.split(".")[:2])
         check(image.startswith(f"pytorch/pytorch:{version}."), f"{image}, but the tests use PyTorch {version}")
+        reference = Path(__file__).resolve().parents[2] / "docs/pytorch-reference.md"
+        check(f"FROM {image}\n" in reference.read_text(), f"the Dockerfile in {reference} does not begin with {image}")
 
 
 def test_the_notice_reaches_the_trainer_once_through_any_wrapper(build):
