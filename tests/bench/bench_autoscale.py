@@ -1,12 +1,15 @@
 #!/usr/bin/env python3
-"""Measures how the real controller orders nodes, in virtual time, behind models of Cluster Autoscaler and Karpenter.
+"""Measures how the real controller orders nodes, in virtual time, behind models of Cluster Autoscaler and Karpenter,
+and what it takes of a fixed cluster that other teams share.
 
     bench_autoscale.py --build DIR
 
 Each figure is the worst of its cases, and none depends on the machine. The baseline is a Deployment that always asks
-for the maximum, on the same day of each preemption trace. Figures go to build/results/autoscale.json."""
+for the maximum, on the same day of each preemption trace, or on the same days of the shared cluster.
+Figures go to build/results/autoscale.json."""
 import argparse
 import concurrent.futures
+import functools
 import itertools
 import json
 import pathlib
@@ -22,6 +25,11 @@ BOOT, PULL = 210, 120
 RAMP_BOOTS = (120, BOOT, 600)
 FALLBACK_NODES = 13
 DAY = 86400
+STUCK_NODES = 32
+START_ERRORS = ("image", "secret", "mount", "attach", "init", "crash", "exit")
+SHAPES = {"gpu": (1, 1), "node": (8, 1), "two_nodes": (8, 2)}  # The GPUs of a pod, and the pods of a learner.
+LOADS = (60, 80, 95)
+SHARED_SEEDS = range(1, 4)
 
 
 def play(build: pathlib.Path, scenario: str, autoscaler: str, nodes: int, *, boot: int = BOOT, trace: str = "") -> Any:
@@ -51,6 +59,23 @@ def play_day(build: pathlib.Path, name: str, autoscaler: str) -> tuple[float, fl
     return ours["used"] / baseline["used"], ours["idle"] / ours["paid"], ours["pending"] / baseline["pending"]
 
 
+def play_shared(build: pathlib.Path, shape: str, load: int) -> float:
+    """Return the GPU time that trains in the shared cluster, over the baseline's."""
+    def trained(who: str, seed: int) -> int:
+        command = [build / "tools/shared_day", who, *map(str, (*SHAPES[shape], load, seed))]
+        return int(subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout)
+
+    ours, baseline = ([trained(who, seed) for seed in SHARED_SEEDS] for who in ("operator", "deployment"))
+    print(f"{shape}, load {load} %: GPU seconds {ours}, and with a Deployment {baseline}", flush=True)
+    return sum(ours) / sum(baseline)
+
+
+def paid_hours(build: pathlib.Path, obstacle: str) -> float:
+    hours = [play(build, obstacle, autoscaler, STUCK_NODES)["paid"] / 3600 for autoscaler in AUTOSCALERS]
+    print(f"{obstacle}: node hours {[round(paid, 1) for paid in hours]}", flush=True)
+    return float(max(hours))
+
+
 def figure(name: str, value: float, unit: str) -> dict[str, Any]:
     return {"name": name, "value": round(value, 4), "unit": unit, "ratio": round(value, 4), "ratio_to": unit}
 
@@ -66,6 +91,12 @@ def main() -> None:
     lines.append(figure("fallback_boots", seconds / BOOT, "boots"))
     with concurrent.futures.ThreadPoolExecutor() as pool:
         days = list(pool.map(lambda case: play_day(build, *case), itertools.product(elastic_trace.TRACES, AUTOSCALERS)))
+        for shape in SHAPES:
+            shares = pool.map(functools.partial(play_shared, build, shape), LOADS)
+            lines.append(figure(f"shared_hours_{shape}", min(shares), "share"))
+        hours = pool.map(functools.partial(paid_hours, build), START_ERRORS)
+        lines.append(figure("stuck_node_hours", max(hours), "hours"))
+    lines.append(figure("absent_node_hours", paid_hours(build, "hang"), "hours"))
     used, idle, pending = zip(*days)
     lines += [figure("spot_hours_used", min(used), "share"),
               figure("paid_idle_share", max(idle), "share"), figure("pending_pod_hours", max(pending), "times")]

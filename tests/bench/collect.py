@@ -82,6 +82,9 @@ goals("ramp_boots_100", "<=", 3.5, "time to fill a scavenging pool of 100 nodes,
 goals("spot_hours_used", ">=", 0.95, "spot node time used in a day, to a Deployment that always asks for the maximum")
 goals("paid_idle_share", "<=", 0.02, "share of the ordered nodes' ready time without a pod")
 goals("fallback_boots", "<=", 2, "time from a reported stock-out to full strength, in boot times")
+goals("shared_hours_gpu shared_hours_node shared_hours_two_nodes", ">=", 0.95,
+      "GPU time trained in a shared cluster, to a low-priority Deployment")
+goals("stuck_node_hours", "<=", 20, "node hours that a pool of 32 pays in six hours if its pods cannot start")
 goals("sites_join_ratio", "<=", 1.3, "remote sites: connection to first step, to the link's time for the model")
 goals("sites_revoke_seconds", "<=", 5, "remote sites: seconds from `diloco revoke` until `diloco join` has exited")
 goals("site_copies_up site_copies_down", "<=", 1.2, "bytes of a site of four learners, to those of a lone learner")

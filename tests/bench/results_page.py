@@ -419,7 +419,19 @@ def autoscaling(figure: Figures) -> list[str]:
                 ["From a stock-out to full strength in a fallback pool", f"{figure('fallback_boots'):.1f} boot times"],
                 ["Spot node time used", f"{percent(figure('spot_hours_used'), 1)} of the baseline's"],
                 ["Time that pods are pending", f"{percent(figure('pending_pod_hours'), 0)} of the baseline's"],
-                ["Time that ordered nodes are ready without a pod", percent(figure("paid_idle_share"), 1)]]),
+                ["Time that ordered nodes are ready without a pod", percent(figure("paid_idle_share"), 1)],
+                ["Paid in six hours by a pool of 32 whose pods cannot start, crash or exit",
+                 f"{figure('stuck_node_hours'):.0f} node hours"],
+                ["The same if its script runs and never joins", f"{figure('absent_node_hours'):.0f} node hours"]]),
+            figure.source("autoscale"),
+            "## How much of a shared cluster trains",
+            "The real controller scavenges 8 nodes of 8 GPUs in virtual time. Other teams' jobs take 1 to 32 GPUs, "
+            "arrive at random, last a median of 45 minutes, and ask for 60, 80 or 95 % of the cluster. Learners load "
+            "for 120 s. Each figure is the worst of the three loads, over three days each. The baseline is a "
+            "low-priority Deployment that always has all its pods, and places those of a learner together.",
+            table(["Learner", "GPU hours trained, of the baseline's"], [
+                [name, percent(figure(f"shared_hours_{shape}"), 1)]
+                for name, shape in (("One GPU", "gpu"), ("One node", "node"), ("Two nodes", "two_nodes"))]),
             figure.source("autoscale")]
 
 

@@ -1,12 +1,13 @@
 /* Plays one scenario of tests/bench/bench_autoscale.py with the real controller in the virtual cloud, and prints what
  * happened as JSON.
  *
- *     autoscale ramp|fallback|operator|deployment karpenter|cluster-autoscaler NODES BOOT_SECONDS PULL_SECONDS
+ *     autoscale ramp|fallback|operator|deployment|OBSTACLE karpenter|cluster-autoscaler NODES BOOT_SECONDS PULL_SECONDS
  *
- * The last two scenarios replay a trace from standard input: lines of a second and the machines in stock from then on.
- * The last line ends it. `deployment` runs no operator, and keeps NODES pods in existence. */
+ * With an obstacle of virtual_obstacles.h, no pod can start for six hours. `operator` and `deployment` replay a trace
+ * from standard input: lines of a second and the machines in stock from then on. The last line ends it. `deployment`
+ * runs no operator, and keeps NODES pods in existence. */
 #include "common/text/quantity.h"
-#include "tests/unit/virtual_cloud.h"
+#include "tests/unit/virtual_obstacles.h"
 
 #define SECONDS_MAX 7200 /* For a ramp or a fallback. */
 
@@ -72,6 +73,17 @@ static bool play_fallback(void)
     return count_training("on-demand") == nodes;
 }
 
+static bool play_obstacle(enum obstacle_kind kind)
+{
+    obstacle = (struct obstacle){.kind = kind, .node = NONE, .rank = NONE};
+    world.run_more = run_obstructed_cloud;
+    world.poll_seconds = 20;
+    create_scavenging_job();
+    pass_seconds(6 * 3600);
+    printf("{\"paid\":%ld}\n", cloud.groups[SPOT].paid);
+    return cloud.groups[SPOT].paid > 0 && count_training("spot") == 0;
+}
+
 static void run_deployment(void)
 {
     for (int missing = nodes - count_occupied() - cloud.groups[SPOT].pending; missing > 0; missing--) {
@@ -114,7 +126,12 @@ int main(int argc, char **argv)
     begin_world(1, &(struct world){.shards = 1, .replicas = 1, .budget = FOR_GOOD});
     begin_cloud(strcmp(argv[2], "karpenter") == 0 ? KARPENTER : CLUSTER_AUTOSCALER, number_of(argv[4]),
                 number_of(argv[5]));
-    bool has_played = strcmp(argv[1], "ramp") == 0       ? play_ramp()
+    enum obstacle_kind kind = OBSTACLE_KINDS - 1;
+    while (kind != NO_OBSTACLE && strcmp(argv[1], obstacle_kinds[kind].name) != 0) {
+        kind--;
+    }
+    bool has_played = kind != NO_OBSTACLE                ? play_obstacle(kind)
+                      : strcmp(argv[1], "ramp") == 0     ? play_ramp()
                       : strcmp(argv[1], "fallback") == 0 ? play_fallback()
                                                          : play_trace(strcmp(argv[1], "operator") == 0);
     end_world();
