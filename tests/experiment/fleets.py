@@ -75,15 +75,17 @@ def row_of(task: str, fleet: str, runs: dict[tuple[str, str], list[Row]]) -> Row
     loss, alone, larger = (statistics.fmean(run["loss"] for run in runs[task, one]) for one in (fleet, *baselines(fleet)))
     return {"task": task, "fleet": fleet, "loss": loss, "alone": alone, "larger_batch": larger,
             "over_alone": loss / alone - 1, "gain_share": (alone - loss) / (alone - larger),
+            "steps": statistics.fmean(run["learner_steps"][0] for run in runs[task, fleet]),
             "over_budget": max(run["over_budget"] for run in runs[task, fleet]), "runs": runs[task, fleet]}
 
 
 def print_table(rows: list[Row]) -> None:
-    print("| Task | Fleet | Loss | Alone | Larger batch | Over alone | Share of the gain | Tokens over budget |")
-    print("| --- " * 8 + "|")
+    print("| Task | Fleet | Steps | Loss | Alone | Larger batch | Over alone | Share of the gain | Tokens over budget |")
+    print("| --- " * 9 + "|")
     for row in rows:
-        print(f"| {row['task']} | `{row['fleet']}` | {row['loss']:.3f} | {row['alone']:.3f} | {row['larger_batch']:.3f} "
-              f"| {100 * row['over_alone']:+.1f} % | {row['gain_share']:.2f} | {row['over_budget']:.3f} |")
+        print(f"| {row['task']} | `{row['fleet']}` | {row['steps']:.0f} | {row['loss']:.3f} | {row['alone']:.3f} "
+              f"| {row['larger_batch']:.3f} | {100 * row['over_alone']:+.1f} % | {row['gain_share']:.2f} "
+              f"| {row['over_budget']:.3f} |")
     print(f"\nworst loss over alone {100 * max(row['over_alone'] for row in rows):+.1f} %, "
           f"mean share of the gain {statistics.fmean(row['gain_share'] for row in rows):.2f}, "
           f"most tokens over budget {max(row['over_budget'] for row in rows):.3f}")
@@ -99,7 +101,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--seeds", type=int, default=3)
     parser.add_argument("--steps", type=int, default=600, help="of the strongest learner")
     parser.add_argument("--pace", type=float, default=0.1, help="seconds that the fastest step is padded to")
-    parser.add_argument("--jobs", type=int, default=12, help="runs at a time")
+    parser.add_argument("--jobs", type=int, default=6, help="runs at a time")
     parser.add_argument("--runs", type=pathlib.Path, default="build/results/fleet_runs.jsonl")
     parser.add_argument("--out", type=pathlib.Path, default="build/results/fleets.json")
     return parser.parse_args()
