@@ -33,7 +33,8 @@ class Learner(NamedTuple):
 def parse(fleet: str) -> list[Learner]:
     matches = [re.fullmatch(r"(\d+)(?:/(\d+))?(?:@(\d+)-(\d+))?", word) for word in fleet.split(",")]
     check(all(matches), f"{fleet} is no list of BATCH[/SLOWNESS][@JOINS-LEAVES]")
-    return [Learner(*(int(value or default) for value, default in zip(match.groups(), Learner(0)))) for match in matches]
+    return [Learner(*(int(value or default) for value, default in zip(match.groups(), Learner(0))))
+            for match in matches]
 
 
 def sequences_per_step(fleet: list[Learner]) -> float:
@@ -50,7 +51,8 @@ def job_of(fleet: list[Learner], seed: int, steps: int) -> dict[str, Any]:
                 "data": {"paths": [TEXT], "validationFraction": 0.02, "validationSequences": 2048},
                 "innerOptimizer": {"learningRate": RATE, "warmupSteps": 30}}
     return {"apiVersion": "diloco.dev/v1alpha1", "kind": "DecoupledDiLoCoJob", "metadata": {"name": "fleet"},
-            "spec": {"training": training, "syncer": {"shards": 1}, "learners": {"replicas": replicas, "max": len(fleet)}}}
+            "spec": {"training": training, "syncer": {"shards": 1},
+                     "learners": {"replicas": replicas, "max": len(fleet)}}}
 
 
 def text() -> bytes:
@@ -75,13 +77,14 @@ def drive(e: Ensemble, fleet: list[Learner], steps: int, start: Callable[[int], 
         with contextlib.suppress(OSError):  # The syncer stops listening before it exits.
             status = e.status()
             warnings |= {status.get("warning") or ""}
-            percent = max((100 * one["step"] / steps for one in status["learners"] if one["learner"] == 0), default=0)
+            percent = 100 * sum(one["step"] for one in status["learners"] if one["learner"] == 0) / steps
     status = json.loads((e.folder / "state-0/status.json").read_text())
     with contextlib.closing(sqlite3.connect(e.folder / "state-0/tape.db")) as tape:
         weight, clipped = tape.execute("""SELECT sum(weight / total), avg(trimmed) FROM participants
-            JOIN (SELECT fragment, version, sum(weight) AS total FROM participants GROUP BY 1, 2) USING(fragment, version)
-            WHERE learner = 0 AND steps > 0""").fetchone()
-    taken = [sum(one["step"] for one in status["learners"] if one["learner"] == number) for number in range(len(fleet))]
+            JOIN (SELECT fragment, version, sum(weight) AS total FROM participants GROUP BY 1, 2)
+            USING(fragment, version) WHERE learner = 0 AND steps > 0""").fetchone()
+    taken = [sum(one["step"] for one in status["learners"] if one["learner"] == number)
+             for number in range(len(fleet))]
     return {"over_budget": sum(count * one.batch for count, one in zip(taken, fleet)) * LENGTH / status["tokenBudget"],
             "learner_steps": taken, "syncs": status["round"] / len(status["fragments"]),
             "first_weight": weight / status["round"], "first_clipped": clipped,
@@ -107,4 +110,5 @@ def run(build: str, fleet: list[Learner], seed: int, steps: int, pace: float) ->
         e.start_syncers()  # The evaluator reads the stored result.
         e.start_evaluator()
         e.wait_exit("evaluator", 120)
-        return figures | {"loss": json.loads((e.folder / "final/evaluations.jsonl").read_text().splitlines()[-1])["loss"]}
+        evaluations = (e.folder / "final/evaluations.jsonl").read_text().splitlines()
+        return figures | {"loss": json.loads(evaluations[-1])["loss"]}

@@ -37,10 +37,16 @@ def draw_fleet(chance: random.Random) -> str:
         fleet = [strongest]
         for _ in range(chance.randint(2, 6)):
             present = chance.choice([(0, 100)] * 3 + [(30, 100), (0, 60), (20, 70)])
-            fleet.append(Learner(max(strongest.batch >> chance.randint(0, 5), 1), chance.choice([1, 1, 2, 3, 4, 8]), *present))
+            batch = max(strongest.batch >> chance.randint(0, 5), 1)
+            fleet.append(Learner(batch, chance.choice([1, 1, 2, 3, 4, 8]), *present))
         is_led = all(one.batch / one.slowness < strongest.batch / strongest.slowness for one in fleet[1:])
         if is_led and sequences_per_step(fleet) >= (1 + ADDED_LEAST) * strongest.batch:
             return ",".join(map(str, fleet))
+
+
+def spread(fleet: str, name: str) -> float:
+    values = [getattr(one, name) for one in parse(fleet)]
+    return max(values) / min(values)
 
 
 def draw(number: int, count: int) -> list[str]:
@@ -48,8 +54,7 @@ def draw(number: int, count: int) -> list[str]:
     chance = random.Random(number)
     while True:
         fleets = [draw_fleet(chance) for _ in range(count)]
-        if all(any(max(values) == ratio * min(values) for values in ([getattr(one, name) for one in parse(fleet)] for fleet in fleets))
-               for name, ratio in (("slowness", 8), ("batch", 32))):
+        if [max(spread(fleet, name) for fleet in fleets) for name in ("slowness", "batch")] == [8, 32]:
             return fleets
 
 
@@ -72,7 +77,8 @@ def train(options: argparse.Namespace, task: str, fleet: str, seed: int) -> Row:
 
 
 def row_of(task: str, fleet: str, runs: dict[tuple[str, str], list[Row]]) -> Row:
-    loss, alone, larger = (statistics.fmean(run["loss"] for run in runs[task, one]) for one in (fleet, *baselines(fleet)))
+    loss, alone, larger = (statistics.fmean(run["loss"] for run in runs[task, one])
+                           for one in (fleet, *baselines(fleet)))
     return {"task": task, "fleet": fleet, "loss": loss, "alone": alone, "larger_batch": larger,
             "over_alone": loss / alone - 1, "gain_share": (alone - loss) / (alone - larger),
             "steps": statistics.fmean(run["learner_steps"][0] for run in runs[task, fleet]),
@@ -80,7 +86,8 @@ def row_of(task: str, fleet: str, runs: dict[tuple[str, str], list[Row]]) -> Row
 
 
 def print_table(rows: list[Row]) -> None:
-    print("| Task | Fleet | Steps | Loss | Alone | Larger batch | Over alone | Share of the gain | Tokens over budget |")
+    print("| Task | Fleet | Steps | Loss | Alone | Larger batch | Over alone | Share of the gain "
+          "| Tokens over budget |")
     print("| --- " * 9 + "|")
     for row in rows:
         print(f"| {row['task']} | `{row['fleet']}` | {row['steps']:.0f} | {row['loss']:.3f} | {row['alone']:.3f} "
@@ -121,7 +128,8 @@ def main() -> None:
     options.runs.touch()
     needed = dict.fromkeys((task, one) for task, fleet in cases for one in (fleet, *baselines(fleet)))
     with concurrent.futures.ProcessPoolExecutor(options.jobs, multiprocessing.get_context("fork")) as pool:
-        started = {case: [pool.submit(train, options, *case, seed + 1) for seed in range(options.seeds)] for case in needed}
+        started = {case: [pool.submit(train, options, *case, seed + 1) for seed in range(options.seeds)]
+                   for case in needed}
     runs = {case: [future.result() for future in futures] for case, futures in started.items()}
     rows = [row_of(task, fleet, runs) for task, fleet in cases]
     options.out.write_text(json.dumps(rows, indent=1) + "\n")
