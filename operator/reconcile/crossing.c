@@ -81,7 +81,7 @@ void op_crossing_judge(const struct op_crossing *crossing, struct op_problem *ou
                        ? crossing->billed_bytes_per_hour
                        : crossing->learner_bytes_per_hour * apart / DL_MAX(shards.all, 1u);
     out->reason[0] = 0;
-    if (2 * apart <= pairs || bytes < OP_CROSSING_BYTES_MIN || (crossing->has_budget && crossing->are_zones_heeded)) {
+    if (3 * apart <= pairs || bytes < OP_CROSSING_BYTES_MIN || (crossing->has_budget && crossing->are_zones_heeded)) {
         return;
     }
     char of_shards[2 * LIST_MAX], of_learners[2 * LIST_MAX], remedy[192];

@@ -20,7 +20,7 @@ struct op_crossing {
     bool are_zones_heeded; /* The syncers keep a budget in these zones, or will. Older ones may not know them. */
 };
 
-/* Sets `*out` while most of the traffic crosses zones and no budget limits it, and clears it otherwise. */
+/* Sets `*out` while over a third of the traffic crosses zones and no budget limits it, and clears it otherwise. */
 void op_crossing_judge(const struct op_crossing *crossing, struct op_problem *out);
 
 #endif

@@ -157,7 +157,7 @@ static const char *warning(const char *text, struct op_crossing crossing)
     return problem.reason[0] != 0 ? problem.message : "";
 }
 
-static void test_a_job_warns_while_most_traffic_crosses(void)
+static void test_a_job_warns_while_much_traffic_crosses(void)
 {
     const struct op_crossing running = {.has_trained = true, .takes_budget = true, .are_zones_heeded = true};
     struct op_crossing other = running;
@@ -165,11 +165,12 @@ static void test_a_job_warns_while_most_traffic_crosses(void)
                            "75 % of the traffic crosses zones, about 1500 GB an hour (syncers: 2 in east; learners: 3 "
                            "in west, 1 in east). Set sync.trafficBudget to the GB an hour that you accept, or move the "
                            "syncers to one zone (docs/kubernetes-reference.md#zones)");
-    static const char *const quiet[] = {"",       "a:aa:aaa", "a,b:aa:ab", "a,b:ab:aa",
-                                        ":a:aaa", "a:a:",     "a::aa",     "a,b:a:a__b"};
+    static const char *const quiet[] = {"",       "a:aa:aaa", "a,b:aa:aab", "a,b:aba:aa",
+                                        ":a:aaa", "a:a:",     "a::aa",      "a,b:a:aa__b"};
     for (size_t i = 0; i < DL_COUNT_OF(quiet); i++) {
         CU_ASSERT_STRING_EQUAL(warning(quiet[i], running), "");
     }
+    CU_ASSERT_PTR_NOT_NULL(strstr(warning("a,b:a:aaabb", running), "40 % of the traffic"));
     other.learner_bytes_per_hour = 1e8;
     CU_ASSERT_STRING_EQUAL(warning("a,b:a:bb", other), "");
     other.billed_bytes_per_hour = 42e9;
@@ -198,5 +199,5 @@ static void test_no_list_of_zones_displaces_the_remedy(void)
 UNIT_MAIN("zones", {"a table survives its text", test_a_table_survives_its_text},
           {"an unknown zone is never free", test_an_unknown_zone_is_never_free},
           {"the billed shards share the whole budget", test_the_billed_shards_share_the_whole_budget},
-          {"a job warns while most traffic crosses", test_a_job_warns_while_most_traffic_crosses},
+          {"a job warns while much traffic crosses", test_a_job_warns_while_much_traffic_crosses},
           {"no list of zones displaces the remedy", test_no_list_of_zones_displaces_the_remedy})
