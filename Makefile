@@ -234,7 +234,7 @@ $(foreach p,$(PROGRAM_SRC),$(eval $(call program_rule,$(p))))
 # diloco-agent runs in users' images, so it is static and has no sanitizer. Only the images and the tests need it.
 AGENT := $(BUILD)/tools/diloco-agent
 AGENT_LINKING := -static-pie
-$(AGENT): worker/agent/agent.c worker/agent/recorder.c worker/agent/recorder.h common/agent.h common/env.h common/exit_codes.h \
+$(AGENT): worker/agent/agent.c worker/agent/recorder.c worker/agent/recorder.h common/agent.h common/env.h common/exit_codes.h common/open_files.h \
           $(patsubst %,worker/python/diloco/_core/%.py,artifacts results_plan results_folder uploader)
 	@mkdir -p $(@D)
 	@echo "  LD   $@"
@@ -356,7 +356,7 @@ test-long:
 	@RESULTS_SEEDS=2000 $(MAKE) --no-print-directory integration ONLY=results_seeds
 	@SIM_SEEDS=60 PASS_SEEDS=24 $(MAKE) --no-print-directory SAN=address unit ONLY="core_pace controller_sim guard_honest passes"
 	@SIM_SEEDS=2000 $(MAKE) --no-print-directory SAN=address unit ONLY=core_sim
-	@SIM_SEEDS=2000 $(MAKE) --no-print-directory unit ONLY="controller_edits controller_overlap site_sim liveness_sim"
+	@SIM_SEEDS=2000 $(MAKE) --no-print-directory unit ONLY="controller_edits controller_overlap controller_truth site_sim liveness_sim"
 	@LINT_DEEP=1 $(MAKE) --no-print-directory lint
 	@tests/sim/user_actions.py --build $(BUILD) && tests/sim/selftest_user_actions.py --build $(BUILD)
 	@DILOCO_CLUSTER_SOURCE=1 SCHEMA_ALL=1 $(MAKE) --no-print-directory test-cluster
@@ -382,7 +382,7 @@ fuzz: $(call chosen,$(FUZZ_BIN))
 endif
 
 SEEDS ?= 100000
-sim-selftest: $(BUILD)/unit/controller_sim $(BUILD)/unit/controller_rollout $(BUILD)/unit/controller_edits $(BUILD)/unit/controller_overlap $(BUILD)/unit/site_sim $(BUILD)/unit/liveness_sim $(BUILD)/unit/machines_sim
+sim-selftest: $(BUILD)/unit/controller_sim $(BUILD)/unit/controller_rollout $(BUILD)/unit/controller_edits $(BUILD)/unit/controller_overlap $(BUILD)/unit/controller_truth $(BUILD)/unit/site_sim $(BUILD)/unit/liveness_sim $(BUILD)/unit/machines_sim
 sim sim-selftest: $(BUILD)/unit/core_sim $(BUILD)/unit/failover_sim $(BUILD)/unit/controller_churn
 	@tests/sim/$(if $(filter sim,$@),seeds.py --seeds $(SEEDS),selftest.py) --build $(BUILD)
 
@@ -472,6 +472,7 @@ test-cluster-long:
 	@tests/deps.sh build demo test cluster push registry
 	@tests/cluster/build_tools.sh --addons
 	@tests/cluster/build_tools.sh --autoscalers
+	@tests/cluster/build_tools.sh --volcano
 	@$(MAKE) --no-print-directory -j$$(nproc) IMAGE_TAG=test images
 	@$(MAKE) --no-print-directory release-images
 	@TEST_SECONDS=3600 tests/cluster/run.py --build $(BUILD) tests/cluster/long_*.py

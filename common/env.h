@@ -52,6 +52,8 @@
 #define DL_ENV_PARAMETERS_MAX "DILOCO_PARAMETERS_MAX"
 #define DL_ENV_BUCKET_LEASE "DILOCO_BUCKET_LEASE_SECONDS"
 #define DL_ENV_VOLUME_BYTES "DILOCO_VOLUME_BYTES" /* The size to which the operator expands a new state volume. */
+/* Names one attempt of a job. A syncer that has ended the job ends it again after a restart, until this changes. */
+#define DL_ENV_ATTEMPT "DILOCO_ATTEMPT"
 
 /* "owned" or "shared": what an export does if its folder holds another run's (export_folder.h). Not a flag either. */
 #define DL_ENV_EXPORT_FOLDER "DILOCO_EXPORT_FOLDER"

@@ -298,7 +298,7 @@ void sim_syncer_beat(struct sim_world *world, uint32_t shard)
             sim_failover_replicate(world, syncer->member_conns[m]);
             world->scratch.type = DL_WIRE_HEARTBEAT;
             world->scratch.as.heartbeat = (struct dl_wire_heartbeat){
-                .step = view.step, .tokens = view.tokens, .sent_ns = (uint64_t)world->now_ns};
+                .step = view.furthest_step, .tokens = view.tokens, .sent_ns = (uint64_t)world->now_ns};
             sim_transmit(world, syncer->member_conns[m], &world->scratch);
         }
     }

@@ -207,6 +207,7 @@ static enum dl_rc prepare(struct arguments *arguments, char token[DL_SECRET_BYTE
     arguments->options.has_custom_trainer = getenv(DL_ENV_CUSTOM_TRAINER) != NULL;
     arguments->options.begins_revision = getenv(DL_ENV_DATA_REVISION) != NULL;
     arguments->options.keeps_artifacts = getenv(DL_ENV_ARTIFACTS) != NULL;
+    arguments->options.attempt = getenv(DL_ENV_ATTEMPT);
     arguments->options.gateway_listen = getenv(DL_ENV_GATEWAY_LISTEN);
     arguments->options.gateway_shards = getenv(DL_ENV_GATEWAY_SHARDS);
     return prepare_backup(&arguments->options, err);

@@ -42,6 +42,9 @@ static void combine_job(struct dl_job_status *all, const struct dl_job_status *o
         memcpy(all->warning, one->warning, sizeof all->warning);
         memcpy(all->roll_back_to, one->roll_back_to, sizeof all->roll_back_to);
     }
+    if (all->storage_warning[0] == 0) {
+        memcpy(all->storage_warning, one->storage_warning, sizeof all->storage_warning);
+    }
     all->loss = knows_more && !isnan(one->loss) ? one->loss : all->loss;
     all->tuning = one->tuning.interval > all->tuning.interval ? one->tuning : all->tuning;
     all->data = one->data.known ? one->data : all->data; /* Only shard 0 keeps the ledger. */

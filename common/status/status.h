@@ -45,6 +45,7 @@ enum dl_learner_link { DL_LINK_BANNED, DL_LINK_LEFT, DL_LINK_LOST, DL_LINK_CONNE
 const char *dl_learner_link_name(enum dl_learner_link link);
 
 #define DL_STATUS_WORD_MAX 24
+#define DL_KEPT_CHECKPOINTS_TEXT_MAX 128
 #define DL_STATUS_WARNING_MAX (DL_ERR_TEXT_MAX + 64) /* An error and the words that introduce it. */
 enum { DL_LEAVE_KINDS = 5, DL_TIME_KINDS = 6, DL_STAGES = 6 };
 
@@ -133,10 +134,14 @@ struct dl_job_status {
     char warning[DL_STATUS_WARNING_MAX];   /* What is wrong although the job goes on; empty: nothing. */
     char degraded[DL_STATUS_WORD_MAX];     /* The condition reason, if the warning means that training is lost. */
     char roll_back_to[DL_STATUS_WORD_MAX]; /* The checkpoint that the warning advises to go back to; empty: none. */
+    char storage_warning[DL_STATUS_WARNING_MAX];         /* What is not stored, whatever else `warning` says. */
+    char last_checkpoint[DL_STATUS_WORD_MAX];            /* The newest that no rollback has undone; empty: none. */
+    bool keeps_checkpoints;                              /* The shard takes a list of checkpoints to keep, */
+    char kept_checkpoints[DL_KEPT_CHECKPOINTS_TEXT_MAX]; /* and has this one. */
     uint64_t round, step, tokens, token_budget;
     enum dl_budget_unit unit;
     double tokens_merged, tokens_lost; /* Lost NaN: the syncer does not report it. */
-    uint64_t job_steps;                /* The job's own count; 0: the syncer does not report it. */
+    uint64_t job_steps;                /* Those of `step` that are merged; 0: the syncer does not report it. */
     char stage[DL_STATUS_WORD_MAX];    /* As in training.stage, or "undecided"; empty: the merge rule has none. */
     struct dl_tuning_status tuning;
     double loss, goodput;                      /* NaN: unknown. */
@@ -205,5 +210,11 @@ void dl_status_put_as(const struct dl_job_status *status, enum dl_record_form fo
 /* "succeeded", "requested", "timeout", "failed" and back; DL_STATUS_RESULT_NONE for anything else. */
 const char *dl_status_result_name(int result);
 int dl_status_result_parse(const char *name);
+
+/* The job's steps. The `step` of a syncer up to 0.6.0 stands still after its learners have been replaced. */
+static inline uint64_t dl_status_steps(const struct dl_job_status *status)
+{
+    return status->step > status->job_steps ? status->step : status->job_steps;
+}
 
 #endif

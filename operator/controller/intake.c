@@ -207,7 +207,7 @@ void op_intake_reopen(struct op_job *job)
 {
     op_planner_free(dl_take(job->planner));
     op_progress_reset(job);
-    op_job_record_reopen(&job->record, job->budget);
+    op_job_record_reopen(&job->record, job->budget, job->generation);
     op_export_forget(job);
     op_life_reopen(job);
     if (job->guest != NULL) { /* What the last relay reported would end the job again. */

@@ -234,7 +234,7 @@ static uint64_t objects_hash(const struct turn *t)
                                t->holds_set};
     uint64_t hash = dl_hash64(inputs, sizeof inputs, t->job->manifest_hash);
     hash = dl_hash64(&t->job->sizing->autosize.parameters, sizeof t->job->sizing->autosize.parameters, hash);
-    const char *const record[] = {t->job->set.terms, t->job->set.claims, t->job->set.fallbacks,
+    const char *const record[] = {t->job->set.terms, t->job->set.claims, t->job->set.fallbacks, t->job->set.attempt,
                                   t->job->set.is_idle ? "idle" : ""};
     for (size_t i = 0; i < DL_COUNT_OF(record); i++) {
         hash = dl_hash64(record[i], strlen(record[i]) + 1, hash);

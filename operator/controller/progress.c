@@ -9,6 +9,7 @@
 
 #include "common/auth/credential.h"
 #include "common/curl.h"
+#include "common/hash/hash.h"
 #include "common/log.h"
 #include "common/mem.h"
 #include "operator/controller/life.h"
@@ -136,6 +137,11 @@ void op_progress_tell_state_loss(struct op_controller *c, struct op_job *job, co
                  "the job keeps its weights, but not the optimizer state, because %s", cause);
 }
 
+static uint64_t digest_of_kept(const char *ids)
+{
+    return dl_hash64(ids, strlen(ids), 0) | 1;
+}
+
 static void take_shard(struct op_controller *c, struct op_job *job, uint32_t shard, const struct dl_job_status *view)
 {
     struct op_shard *own = &job->progress->shards[shard];
@@ -146,6 +152,7 @@ static void take_shard(struct op_controller *c, struct op_job *job, uint32_t sha
     bool is_older = job->has_bucket && view->final_upload == DL_FINAL_UPLOAD_NONE;
     own->upload = is_older ? DL_FINAL_UPLOAD_FAILED : job->has_bucket ? view->final_upload : DL_FINAL_UPLOAD_NONE;
     own->zones_digest = view->zones_digest;
+    own->kept_digest = view->keeps_checkpoints ? digest_of_kept(view->kept_checkpoints) : 0;
     own->is_finishing = view->phase >= DL_STATUS_FINISHING;
     if (shard == 0) {
         if (view->keeping.phase == DL_KEEPING_FAILED && job->progress->keeping.phase != DL_KEEPING_FAILED) {
@@ -190,7 +197,7 @@ static void conclude(struct op_controller *c, struct op_job *job, int64_t now_ns
             job->progress->view.loss = loss;
         }
     }
-    if (heard > 0 && !job->progress->is_late) {
+    if (heard > 0 && !job->progress->is_late && job->spec_problem.reason[0] == 0) {
         tell_scale(c, job, now_ns);
     }
     op_progress_forget(job);
@@ -469,6 +476,22 @@ void op_progress_tell_zones(const struct turn *t, const struct dl_zones *zones)
         if (known != NULL && *known != 0 && *known != digest && op_token_credential(t->c, job->uid, &own, token)) {
             *known = 0; /* Until the next poll. */
             send_order(t->c, &held->pod, "zones?table=", table, token);
+        }
+    }
+}
+
+void op_progress_tell_kept(const struct turn *t, const char *ids)
+{
+    struct op_job *job = t->job;
+    char token[DL_SECRET_BYTES_MAX];
+    const struct dl_credential own = {.holder = DL_HOLDER_ADMIN};
+    uint64_t digest = digest_of_kept(ids);
+    for (uint32_t i = 0; t->bucket != NULL && job->guest == NULL && i < t->bucket->count; i++) {
+        const struct op_held_pod *held = t->bucket->pods[i];
+        uint64_t *known = is_reachable(held, job) ? &job->progress->shards[held->pod.id].kept_digest : NULL;
+        if (known != NULL && *known != 0 && *known != digest && op_token_credential(t->c, job->uid, &own, token)) {
+            *known = 0; /* Until the next poll. */
+            send_order(t->c, &held->pod, "keep-checkpoints?ids=", ids, token);
         }
     }
 }

@@ -20,6 +20,7 @@ struct op_shard { /* One syncer, as it was last heard. */
     int result;   /* enum dl_stop_result; once known it stays. */
     bool is_finishing;
     uint32_t zones_digest;       /* As in its status; 0: it is not to be told now. */
+    uint64_t kept_digest;        /* The same for the checkpoints that it keeps. */
     uint64_t final_round;        /* From its termination message; 0: unknown. */
     enum dl_final_upload upload; /* For a job with a bucket; DL_FINAL_UPLOAD_NONE: not heard yet. */
 };
@@ -82,6 +83,8 @@ void op_progress_init(struct op_job *job, const cJSON *status);
 void op_progress_order(struct op_controller *c, struct op_job *job, const char *name, int64_t now_ns);
 /* Sends the table to the shards that have another, at most once for each poll. */
 void op_progress_tell_zones(const struct turn *t, const struct dl_zones *zones);
+/* The same for the checkpoints that they are to keep. */
+void op_progress_tell_kept(const struct turn *t, const char *ids);
 void op_progress_tell_state_loss(struct op_controller *c, struct op_job *job, const char *cause);
 void op_progress_release(struct op_controller *c);
 

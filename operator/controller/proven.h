@@ -3,8 +3,8 @@
  *
  * The templates are saved in status.controllerState. Only the operator may write that, so whoever can edit ConfigMaps
  * cannot make it create pods. They are forgotten when the job ends, and when it resumes from a rollback with other
- * templates, because the owner may be replacing them for the damage that they did. They stay if the current templates
- * have failed their trial.
+ * templates, because the owner may be replacing them for the damage that they did. One stays if its pool's current
+ * template has failed its trial, and so does that verdict.
  *
  * Called by the loop's thread. */
 #ifndef OP_CONTROLLER_PROVEN_H
@@ -12,10 +12,13 @@
 
 #include "operator/controller/job.h"
 #include "operator/controller/turn.h"
+#include "operator/reconcile/pool_edit.h"
 
 struct op_proven_template {
     struct dl_pool_spec pool; /* Owns its template_json. Its `replicas` follow the spec. */
     uint32_t data_revision;
+    bool is_untried;          /* The pool has never trained, but another one has with the same program. */
+    struct op_pool_edit edit; /* The pool's current template, if that is another one. */
 };
 
 struct op_job_proven {
@@ -24,7 +27,8 @@ struct op_job_proven {
     /* As their namesakes in op_job, for pools whose proven template is not the current one. */
     uint64_t pool_digests[OP_POOL_NONE + 1], revisions[OP_POOL_NONE + 1], evaluator_revision;
     enum dl_gang_scheduler schedulers[OP_POOL_NONE + 1];
-    uint64_t acceptance; /* A digest of the job's annotation; 0: it has none. */
+    uint64_t programs[DL_SPEC_POOLS_MAX]; /* Digests of the current templates' image, command and arguments. */
+    uint64_t acceptance;                  /* A digest of the job's annotation; 0: it has none. */
 };
 
 /* Call for a new job, before its spec is read. */
@@ -36,6 +40,8 @@ void op_proven_on_spec(const struct op_controller *c, struct op_job *job, const 
 bool op_proven_on_annotations(struct op_job *job, const cJSON *annotations);
 /* Takes in the plan's verdicts. */
 void op_proven_follow(struct turn *t);
+/* Writes the checkpoints from before the edits whose work was merged, separated by commas. */
+void op_proven_list_checkpoints(const struct op_job *job, char out[DL_KEPT_CHECKPOINTS_TEXT_MAX]);
 void op_proven_save(const struct op_job *job, struct dl_json_out *out);
 
 /* Whether a learner's or the evaluator's pod was created from a proven template that is not the current one. */

@@ -2,6 +2,7 @@
 #include "operator/controller/reconcile.h"
 
 #include <assert.h>
+#include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -85,8 +86,10 @@ static uint32_t observe(const struct turn *t, struct op_instance *instances)
         op_pod_events_apply(&held->events, instance);
         instance->is_edited = op_workers_is_edited(t->job, pod);
         instance->has_proven_template = is_proven && instance->is_edited;
-        op_pods_limit_start(t, held, instance);
-        op_ends_observe(t, held, instance);
+        if (t->job->spec_problem.reason[0] == 0) { /* These need the planner, and lead to replacements. */
+            op_pods_limit_start(t, held, instance);
+            op_ends_observe(t, held, instance);
+        }
         if (context.learner != NULL) {
             op_agent_see_step(&held->agent, instance->step, t->now_ns);
         }
@@ -246,6 +249,37 @@ static bool plan(struct turn *t)
     return true;
 }
 
+static void keep_checkpoints(const struct turn *t)
+{
+    char ids[DL_KEPT_CHECKPOINTS_TEXT_MAX];
+    op_proven_list_checkpoints(t->job, ids);
+    op_progress_tell_kept(t, ids);
+}
+
+/* An invalid spec leaves all pods as they are, and the status goes on reporting them. */
+static void watch(struct turn *t)
+{
+    struct op_job *job = t->job;
+    if (job->wanted.shards == 0 && job->set.observed != NULL) { /* This process has never seen a valid spec. */
+        job->wanted.shards = DL_MIN(DL_MAX(job->set.observed->replicas, op_turn_count_syncers(t)), DL_SPEC_SHARDS_MAX);
+    }
+    op_progress_poll(t->c, job, t->now_ns, op_syncers_on_poll);
+    t->wanted = job->wanted;
+    t->wanted.remote_learners = job->guest == NULL && op_progress_is_heard(t) ? job->progress->view.remote : 0;
+    t->plan = (struct op_plan){.phase = job->life->has_phase ? job->life->phase : OP_JOB_PENDING, .next_ns = INT64_MAX};
+    snprintf(t->plan.message, sizeof t->plan.message, "%.*s", OP_PLAN_TEXT_MAX - 1, job->spec_problem.message);
+    DL_AUTO_FREE struct op_instance *instances =
+        calloc((t->bucket != NULL ? t->bucket->count : 0) + 1, sizeof *instances);
+    if (instances != NULL) {
+        op_plan_count(instances, op_instances_join(instances, observe(t, instances), t->wall_ns), &t->plan);
+    }
+    t->plan.rollout.outdated = job->wanted.pool_count > 0 ? t->plan.rollout.outdated : 0;
+    op_status_say(t);
+    if (t->plan.syncers_ready > 0) {
+        op_controller_wake(t->c, job->key, DL_MAX(job->progress->poll_due_ns, t->now_ns + OP_SETTLE_NS));
+    }
+}
+
 static void turn_of_job(struct turn *t)
 {
     struct op_job *job = t->job;
@@ -262,13 +296,10 @@ static void turn_of_job(struct turn *t)
         return;
     }
     if (job->spec_problem.reason[0] != 0) {
-        t->wanted = job->wanted;
-        t->plan =
-            (struct op_plan){.phase = job->life->has_phase ? job->life->phase : OP_JOB_PENDING, .next_ns = INT64_MAX};
-        snprintf(t->plan.message, sizeof t->plan.message, "%.*s", OP_PLAN_TEXT_MAX - 1, job->spec_problem.message);
-        op_status_say(t);
+        watch(t);
         return;
     }
+    snprintf(job->set.attempt, sizeof job->set.attempt, "%s:%" PRIu64, job->uid, job->record.job.reopened);
     op_life_fill_replicas(t->c, job);
     op_progress_poll(t->c, job, t->now_ns, op_syncers_on_poll);
     op_setup_advance(t);
@@ -290,6 +321,7 @@ static void turn_of_job(struct turn *t)
     op_agents_keep(t);
     op_spares_keep(t);
     op_proven_follow(t);
+    keep_checkpoints(t);
     op_zones_follow(t);
     op_status_say(t);
     op_status_tell_advice(t);
@@ -311,8 +343,8 @@ static void check_invariants(const struct turn *t)
     for (const struct op_change *it = t->plan.changes; it < t->plan.changes + t->plan.change_count; it++) {
         assert(it->type != OP_START || (!job->life->is_settled && !job->wanted.suspend && it->kind != OP_SYNCER));
         assert(it->type != OP_START || job->record.job.setup.stage != OP_SETUP_HELD);
-        assert(it->type != OP_START || it->kind != OP_LEARNER || it->uses_proven || job->record.edit.halt[0] == 0 ||
-               !op_wanted_has_proven(&t->wanted, it->pool));
+        assert(it->type != OP_START || it->kind != OP_LEARNER || it->uses_proven ||
+               !op_wanted_has_proven(&t->wanted, it->pool) || !op_pool_trial_is_halted(&t->plan.pools[it->pool].trial));
     }
 }
 

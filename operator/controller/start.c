@@ -230,7 +230,7 @@ bool op_start_pod(struct turn *t, const struct op_change *change, const struct o
         }
         is_rendered = op_render_pod(&render, pod, pool, &text, &err) == DL_OK;
     } else {
-        snprintf(err.text, sizeof err.text, "%s", t->job->spec_problem.message);
+        snprintf(err.text, sizeof err.text, "%.*s", (int)sizeof err.text - 1, t->job->spec_problem.message);
     }
     if (!is_rendered) {
         op_problem_set(&t->job->pod_problem, "InvalidSpec", "%s", err.text);

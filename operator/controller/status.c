@@ -163,22 +163,10 @@ static void find_problem(struct turn *t)
     }
 }
 
-/* While the syncers are well, a halted rollout explains more than the trouble of the learner that it waits for. */
-static void find_rollout_problem(struct turn *t)
+/* While the syncers are well, a rollout that waits explains more than the trouble of the learner that it waits for. */
+static void find_rollout_wait(struct turn *t, struct op_problem *out)
 {
-    if (t->wanted.is_status_stale || t->failover.reason[0] != 0) {
-        return;
-    }
-    if (t->job->record.edit.halt[0] != 0 && t->plan.phase == OP_JOB_RUNNING) {
-        /* The halt may last for weeks, and must not hide what keeps the proven template from training. */
-        bool has_worse =
-            t->problem.reason[0] != 0 && (t->plan.connected == 0 || t->job->progress->view.degraded[0] != 0);
-        if (!has_worse) {
-            op_problem_set(&t->problem, "RolloutHalted", "%s", t->job->record.edit.halt);
-        }
-        return;
-    }
-    if (t->plan.rollout.wait == OP_ROLLOUT_FREE) {
+    if (t->plan.rollout.wait == OP_ROLLOUT_FREE || t->wanted.is_status_stale || t->failover.reason[0] != 0) {
         return;
     }
     struct op_problem cause = {.reason = ""};
@@ -191,8 +179,21 @@ static void find_rollout_problem(struct turn *t)
                               t->wall_ns, &cause);
         }
     }
-    op_problem_of_rollout(&t->plan, has_pod ? &cause : &t->job->pod_problem, t->job->record.edit.last.failure,
-                          &t->problem);
+    op_problem_of_rollout(&t->plan, has_pod ? &cause : &t->job->pod_problem, t->job->record.edit.last.failure, out);
+}
+
+/* A halt may last for weeks, so it neither hides other problems nor is hidden by them. */
+static void add_problems(struct turn *t)
+{
+    const struct op_job *job = t->job;
+    struct op_problems all = {.first = t->problem, .trains = t->plan.connected > 0};
+    find_rollout_wait(t, &all.rollout_wait);
+    if (job->record.edit.halt[0] != 0 && t->plan.phase == OP_JOB_RUNNING) {
+        op_problem_set(&all.halt, "RolloutHalted", "%s", job->record.edit.halt);
+    }
+    all.view = op_progress_is_heard(t) && !op_job_is_over(t->plan.phase) ? &job->progress->view : NULL;
+    all.is_failing_over = t->failover.reason[0] != 0;
+    op_problems_combine(&all, &t->problem, t->asides);
 }
 
 static void tell_changes(struct turn *t, enum op_job_phase phase)
@@ -207,6 +208,14 @@ static void tell_changes(struct turn *t, enum op_job_phase phase)
     }
     if (t->problem.reason[0] != 0 && strcmp(job->status->problem, t->problem.reason) != 0) {
         op_job_event(t->c, job, true, t->problem.reason, "Reconcile", "%s", t->problem.message);
+    }
+    for (int i = 0; i < OP_ASIDES; i++) {
+        const struct op_problem *aside = &t->asides[i];
+        if (aside->reason[0] != 0 && strcmp(job->status->asides[i], aside->reason) != 0 &&
+            strcmp(job->status->problem, aside->reason) != 0) {
+            op_job_event(t->c, job, true, aside->reason, "Reconcile", "%s", aside->message);
+        }
+        memcpy(job->status->asides[i], aside->reason, sizeof aside->reason);
     }
 }
 
@@ -327,7 +336,7 @@ static void describe_end(struct turn *t)
     }
     if (view->shards_heard > 0) {
         snprintf(text, size, "%s after %" PRIu64 " tokens, %" PRIu64 " rounds, step %" PRIu64,
-                 op_reason_name(t->plan.reason), view->tokens, view->round, view->step);
+                 op_reason_name(t->plan.reason), view->tokens, view->round, dl_status_steps(view));
     }
     bool is_missed = false;
     for (uint32_t i = 0; i < t->job->wanted.shards; i++) {
@@ -361,7 +370,7 @@ void op_status_say(struct turn *t)
     struct op_job *job = t->job;
     op_waits_follow(t);
     find_problem(t);
-    find_rollout_problem(t);
+    add_problems(t);
     if (t->risk == OP_RISK_CERTAIN) {
         op_problem_add_risk(&t->problem);
     }

@@ -7,6 +7,7 @@
 #include "operator/controller/cache.h"
 #include "operator/controller/context.h"
 #include "operator/controller/job.h"
+#include "operator/reconcile/problems.h"
 
 struct turn {
     struct op_controller *c;
@@ -18,7 +19,8 @@ struct turn {
     struct op_plan plan;
     struct dl_spec *spec; /* Parsed only when something has to be rendered; NULL until then. */
     struct op_problem problem;
-    struct op_problem crossing; /* Most traffic crosses zones. */
+    struct op_problem asides[OP_ASIDES]; /* Further ones, which its message names. */
+    struct op_problem crossing;          /* Much traffic crosses zones. */
     enum op_risk risk;
     enum op_availability availability;
     bool lacks_weights;         /* A syncer is loading them, or waiting for them. */

@@ -242,12 +242,27 @@ static struct verdict of_progressing(const struct op_facts *facts, enum op_job_p
     return verdict(OP_TRUE, dl_status_phase_name(view->phase), "%s", is_training ? "rounds are merged" : view->message);
 }
 
+/* The problem may be the same warning without its command, followed by further problems. */
+static void add_what_else(struct op_problem *shown, const struct op_problem *problem)
+{
+    const char *rest = strstr(problem->message, OP_PROBLEM_ALSO);
+    if (!op_problem_append(shown, problem) && rest != NULL) {
+        size_t used = strlen(shown->message);
+        snprintf(shown->message + used, sizeof shown->message - used, "%s", rest);
+    }
+}
+
 static struct verdict of_degraded(const struct op_facts *facts, enum op_job_phase phase)
 {
     const struct op_plan *plan = facts->plan;
     char advice[OP_CONDITION_MESSAGE_MAX];
     if (phase == OP_JOB_RUNNING && gets_worse(facts) && plan->syncers_ready == facts->wanted->shards) {
-        return verdict(OP_TRUE, DL_DEGRADED_WORSE, "%s", advice_of(facts, advice));
+        struct op_problem worse;
+        op_problem_set(&worse, DL_DEGRADED_WORSE, "%s", advice_of(facts, advice));
+        if (has_problem(facts)) {
+            add_what_else(&worse, facts->problem);
+        }
+        return verdict(OP_TRUE, DL_DEGRADED_WORSE, "%s", worse.message);
     }
     if (is_hindered(facts, phase)) {
         return verdict(OP_TRUE, facts->problem->reason, "%s", facts->problem->message);
@@ -543,7 +558,7 @@ static void put_syncer(const struct op_facts *facts, struct dl_json_out *out)
     dl_json_put_text(out, "url", facts->is_sizing ? NULL : facts->url);
     if (view != NULL) { /* When no syncer answers, the status keeps what they said last. */
         dl_json_put_u64(out, "round", view->round);
-        dl_json_put_u64(out, "step", view->step);
+        dl_json_put_u64(out, "step", dl_status_steps(view));
         dl_json_put_u64(out, "tokens", view->tokens);
         put_number_text(out, "loss", view->loss, 4);
         put_number_text(out, "validationLoss", view->validation_last.known ? view->validation_last.loss : NAN, 4);
@@ -589,7 +604,8 @@ static void put_message(const struct op_facts *facts, struct dl_json_out *out)
     enum op_job_phase phase = op_facts_phase(facts);
     char text[OP_CONDITION_MESSAGE_MAX];
     if (is_hindered(facts, phase)) {
-        snprintf(text, sizeof text, "%.40s: %.320s", facts->problem->reason, facts->problem->message);
+        snprintf(text, sizeof text, "%.40s: %.*s", facts->problem->reason, OP_CONDITION_MESSAGE_MAX - 64,
+                 facts->problem->message);
     } else if (phase == OP_JOB_RUNNING && facts->view != NULL && !has_quorum(facts)) {
         snprintf(text, sizeof text, "WaitingForQuorum %u/%u learners%.340s", facts->view->quorum_have,
                  facts->view->quorum_need, describe_wait(facts, (char[OP_CONDITION_MESSAGE_MAX]){0}));

@@ -42,8 +42,12 @@ void op_problem_of_pod(const struct op_pod *pod, const struct op_pod_events *eve
 /* Whether the scheduler blames a volume for leaving the pod without a node. */
 bool op_pod_waits_for_volume(const struct op_pod *pod);
 
-/* Sets `out` if a trial has failed. `failure` describes how its pod failed, or why that was rejected. */
-void op_problem_of_halt(const struct op_halt *halt, const char *job, const char *failure, struct op_problem *out);
+#define OP_PROBLEM_ALSO "; also "
+#define OP_PROBLEM_ASIDE_MAX 160
+/* Adds a second problem to the message of the first, which may be empty, unless that has it already. If both do not
+ * fit, the second keeps OP_PROBLEM_ASIDE_MAX bytes. Returns whether it became an addition. */
+bool op_problem_append(struct op_problem *problem, const struct op_problem *other);
+
 /* Sets `out` if the plan's rollout cannot go on for now. `cause` is the awaited learner's own
  * problem, and may be empty. */
 void op_problem_of_rollout(const struct op_plan *plan, const struct op_problem *cause, const char *last_failure,

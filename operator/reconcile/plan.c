@@ -31,6 +31,8 @@ static const char *const reason_names[OP_REASON_COUNT] = {
     "CrashLoop", "EvaluatorFailed", "GangBroken",       "Waiting",   "TemplateChanged", "SyncerNeedsQuota", "Resize",
     "NotJoined", "NodeTerminating", "LearnerNeedsRoom",
 };
+const char *const op_edit_work_names[] = {"none", "merged", "rolledBack", NULL};
+const char *const op_halt_names[] = {"none", "invalid", "fails", "absent", "refused", "loss", NULL};
 static_assert(OP_JOB_FAILED + 1 == DL_JOB_PHASE_COUNT, "each phase has a name");
 
 const char *op_kind_name(enum op_kind kind)

@@ -177,6 +177,36 @@ struct op_limits {
 extern const struct op_limits op_limits_default;
 #define OP_CLUSTER_RETRY_NS INT64_C(600000000000) /* For limits.retry_ns. */
 
+enum op_halt_cause { OP_HALT_NONE, OP_HALT_INVALID, OP_HALT_FAILS, OP_HALT_ABSENT, OP_HALT_REFUSED, OP_HALT_LOSS };
+extern const char *const op_halt_names[];
+
+struct op_halt { /* Why a trial has failed. */
+    enum op_halt_cause cause;
+    uint32_t learner;
+    double loss, others_loss; /* With OP_HALT_LOSS. */
+};
+
+enum op_edit_work { OP_WORK_NONE, OP_WORK_MERGED, OP_WORK_ROLLED_BACK }; /* What an edit has done to the model. */
+extern const char *const op_edit_work_names[];
+
+/* What has become of a pool's current template, while an earlier one is the proven one. All zero for a new template.
+ * Each plan returns it, and the caller keeps it for as long as the template stays the same. */
+struct op_pool_trial {
+    uint32_t edit;       /* Numbers the job's edits that are not proven yet, from 1. */
+    uint64_t acceptance; /* As in op_wanted, at the last plan. */
+    bool came_at_rest;   /* The job was suspended then, and has not trained with another template since. */
+    bool has_passed;     /* A learner has passed with it. */
+    bool is_accepted;    /* The owner has waived the evidence. */
+    struct op_halt halt;
+    uint64_t held_by; /* Another pool's template, which failed while this one was under way; 0: none. */
+    enum op_edit_work work;
+};
+
+static inline bool op_pool_trial_is_halted(const struct op_pool_trial *trial)
+{
+    return trial->halt.cause != OP_HALT_NONE || trial->held_by != 0;
+}
+
 struct op_wanted_pool {
     char name[DL_SPEC_NAME_MAX];
     uint32_t replicas;
@@ -194,6 +224,8 @@ struct op_wanted_pool {
     bool is_proven;    /* That is the current template. */
     bool has_proven;   /* That is an earlier template. */
     bool has_new_data; /* With `has_proven`: the data revision has changed since, so losses are not comparable. */
+    uint64_t template; /* A digest of the current template, whatever the pool's name. */
+    struct op_pool_trial trial;
 };
 
 /* The longest time for which a scavenging pool does not ask for capacity. Nothing else shows that capacity is back: an
@@ -356,6 +388,8 @@ struct op_plan_pool {
     bool may_lack_room;         /* It scavenges, and backs off or has a learner without a node. */
     bool is_over_quota;         /* A quota refuses one of its learners. */
     bool is_newly_proven;       /* Remember its current template as the proven one. */
+    bool is_idle;               /* None of its learners has a node, or has failed. */
+    struct op_pool_trial trial;
 };
 
 enum op_absence { OP_ABSENCE_NONE, OP_ABSENCE_RUNS, OP_ABSENCE_EXITS }; /* What a learner does instead of joining. */
@@ -370,19 +404,11 @@ enum op_rollout_wait {
     OP_ROLLOUT_NO_STORAGE, /* The next learner to go has the only copy of the state, and the syncers have no room. */
 };
 
-enum op_halt_cause { OP_HALT_NONE, OP_HALT_INVALID, OP_HALT_FAILS, OP_HALT_ABSENT, OP_HALT_REFUSED, OP_HALT_LOSS };
-
-struct op_halt { /* Why a trial has failed. */
-    enum op_halt_cause cause;
-    uint32_t learner;
-    double loss, others_loss; /* With OP_HALT_LOSS. */
-};
-
 struct op_plan_rollout {
     uint32_t outdated;
     enum op_rollout_wait wait;
-    uint32_t awaited_id; /* The learner that it waits for; UINT32_MAX: none in particular. */
-    struct op_halt halt;
+    uint32_t awaited_id;  /* The learner that it waits for; UINT32_MAX: none in particular. */
+    uint32_t failed_pool; /* The most recently edited pool whose template has failed; OP_POOL_NONE: none. */
 };
 
 struct op_plan {
@@ -415,6 +441,9 @@ struct op_plan {
 struct op_planner; /* Opaque. */
 DL_MUST_CHECK enum dl_rc op_planner_new(struct op_planner **out, struct dl_err *err);
 void op_planner_free(struct op_planner *planner); /* NULL is fine. */
+
+/* Counts the instances as a plan does, for a job whose spec allows no plan. Sets nothing else. */
+void op_plan_count(const struct op_instance *instances, uint32_t count, struct op_plan *plan);
 
 /* Makes the plan. `instances` may be in any order. Once a phase is terminal it stays. */
 void op_plan_make(struct op_planner *planner, const struct op_wanted *wanted, const struct op_progress *progress,

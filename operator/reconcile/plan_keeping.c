@@ -124,7 +124,7 @@ bool op_keeping_holds(struct op_planner *planner, const struct op_slot *slot, en
         return waited_ns < EXIT_NS;
     }
     /* A failed trial has to go, and accepting an edit includes this loss. */
-    if (wait->phase == DL_KEEPING_NO_ROOM && can_wait && planner->trials.halt.cause == OP_HALT_NONE &&
+    if (wait->phase == DL_KEEPING_NO_ROOM && can_wait && !op_slot_is_parked(planner, slot) &&
         !planner->trials.is_accepted) {
         planner->plan->rollout.wait = reason == OP_REASON_RESIZE ? planner->plan->rollout.wait : OP_ROLLOUT_NO_STORAGE;
         return true;

@@ -171,15 +171,16 @@ static const struct op_slot *find_trial(const struct op_planner *planner)
 static struct op_slot *choose_donor(struct op_planner *planner, const struct scaling *scaling)
 {
     const struct op_slot *trial = find_trial(planner);
-    bool is_over = planner->trials.halt.cause != OP_HALT_NONE && (trial == NULL || !op_slot_is_staying(trial));
-    if (!needs_extra_learner(planner) || is_over) {
+    bool has_failed_trial = trial != NULL && op_slot_is_parked(planner, trial) && op_slot_is_staying(trial);
+    if (!needs_extra_learner(planner)) {
         return NULL;
     }
     struct op_slot *donor = NULL;
     for (uint32_t i = 0; i < planner->learner_count; i++) {
         struct op_slot *slot = &planner->learners[i];
         bool has_to_go = op_slot_is_outdated(slot) || scaling->desired[slot->life.pool] == 0;
-        if (has_to_go && has_state(planner, slot) && !releases_substitutes(planner, slot->life.pool) &&
+        bool is_over = op_slot_is_parked(planner, slot) && !has_failed_trial;
+        if (has_to_go && !is_over && has_state(planner, slot) && !releases_substitutes(planner, slot->life.pool) &&
             (donor == NULL || (donor->seen.current->has_merged && !slot->seen.current->has_merged))) {
             donor = slot;
         }
@@ -192,7 +193,7 @@ static void replace_donor(const struct op_planner *planner, struct scaling *scal
 {
     const struct op_slot *trial = find_trial(planner);
     if (scaling->donor == NULL && needs_extra_learner(planner) && trial != NULL && !op_slot_is_connected(trial) &&
-        planner->trials.halt.cause == OP_HALT_NONE && !planner->trials.starts_all) {
+        !op_slot_is_parked(planner, trial) && !op_pool_starts_all(planner, trial->life.pool)) {
         scaling->desired[trial->life.pool]++;
     }
 }

@@ -8,6 +8,36 @@
 #include "operator/reconcile/plan_size.h"
 #include "operator/reconcile/plan_slot.h"
 
+static void count_learner(const struct op_instance *learner, bool is_outdated, struct op_plan *plan)
+{
+    struct op_plan_pool removed = {0}, *pool = learner->pool != OP_POOL_NONE ? &plan->pools[learner->pool] : &removed;
+    uint32_t running = learner->state == OP_RUNNING ? 1 : 0, connected = running && learner->connected ? 1 : 0;
+    plan->rollout.outdated += is_outdated ? 1 : 0;
+    plan->running += running;
+    plan->connected += connected;
+    pool->running += running;
+    pool->connected += connected;
+    pool->size += running ? learner->size : 0;
+    plan->starting += learner->state == OP_PENDING || learner->state == OP_STARTING ? 1 : 0;
+    plan->terminating += learner->state == OP_TERMINATING ? 1 : 0;
+}
+
+/* Nothing replaces a learner that has ended, so those that are left are all that the job can have. */
+void op_plan_count(const struct op_instance *instances, uint32_t count, struct op_plan *plan)
+{
+    for (const struct op_instance *it = instances; it < instances + count; it++) {
+        plan->syncers_ready += it->kind == OP_SYNCER && it->state == OP_RUNNING && it->ready ? 1 : 0;
+        if (it->kind != OP_LEARNER || it->state > OP_RUNNING) {
+            continue;
+        }
+        count_learner(it, it->is_edited, plan);
+        plan->desired++;
+        if (it->pool != OP_POOL_NONE) {
+            plan->pools[it->pool].desired++;
+        }
+    }
+}
+
 static void count_learners(const struct op_planner *planner, struct op_plan *plan)
 {
     for (uint32_t i = 0; i < planner->learner_count; i++) {
@@ -32,18 +62,10 @@ static void count_learners(const struct op_planner *planner, struct op_plan *pla
             plan->waiting += !op_slot_is(slot, OP_SLOT_GIVEN_UP) && !op_slot_is_expected(slot) ? 1 : 0;
             continue;
         }
-        struct op_plan_pool removed = {0},
-                            *pool = current->pool != OP_POOL_NONE ? &plan->pools[current->pool] : &removed;
-        plan->rollout.outdated += op_slot_is_kept(slot) && op_slot_is_outdated(slot) ? 1 : 0;
-        uint32_t running = current->state == OP_RUNNING ? 1 : 0, connected = running && current->connected ? 1 : 0;
-        plan->running += running;
-        plan->connected += connected;
-        pool->running += running;
-        pool->connected += connected;
-        pool->size += running ? current->size : 0;
-        pool->shrunk += running && op_slot_is_shrunk(planner->wanted, slot) ? 1 : 0;
-        plan->starting += current->state == OP_PENDING || current->state == OP_STARTING ? 1 : 0;
-        plan->terminating += current->state == OP_TERMINATING ? 1 : 0;
+        count_learner(current, op_slot_is_kept(slot) && op_slot_is_outdated(slot), plan);
+        if (current->state == OP_RUNNING && current->pool != OP_POOL_NONE) {
+            plan->pools[current->pool].shrunk += op_slot_is_shrunk(planner->wanted, slot) ? 1 : 0;
+        }
     }
     plan->syncers_ready = op_planner_count_ready_syncers(planner);
 }
@@ -85,6 +107,10 @@ void op_planner_report(struct op_planner *planner, struct op_plan *plan)
 {
     count_learners(planner, plan);
     op_planner_report_exits(planner, plan);
+    plan->rollout.failed_pool = planner->trials.failed_pool;
+    for (uint32_t i = 0; i < planner->wanted->pool_count; i++) {
+        plan->pools[i].trial = planner->trials.pools[i];
+    }
     plan->is_evaluator_given_up = op_slot_is(&planner->evaluator, OP_SLOT_GIVEN_UP);
     plan->is_drained =
         op_slots_up(planner->learners, planner->learner_count) == 0 && !op_slot_is_up(&planner->evaluator);

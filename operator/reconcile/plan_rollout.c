@@ -61,9 +61,9 @@ static void track(int64_t *since_ns, bool is_true, int64_t now_ns)
     *since_ns = !is_true ? 0 : *since_ns != 0 ? *since_ns : now_ns;
 }
 
-static bool is_replaceable(const struct op_slot *slot)
+static bool is_replaceable(const struct op_planner *planner, const struct op_slot *slot)
 {
-    return op_slot_is_staying(slot) && op_slot_is_outdated(slot);
+    return op_slot_is_staying(slot) && op_slot_is_outdated(slot) && !op_slot_is_parked(planner, slot);
 }
 
 /* An edit may restart the syncers too, and a learner that stops meanwhile could not deliver its last work. */
@@ -173,14 +173,14 @@ static bool starves_trial(const struct op_planner *planner)
 static bool yields(struct op_planner *planner, struct op_slot *slot)
 {
     bool is_pending = slot->seen.current->state == OP_PENDING;
-    if (planner->trials.halt.cause != OP_HALT_NONE) {
+    if (op_slot_is_parked(planner, slot)) {
         return false;
     }
     if (is_pending && lacks_room(planner, slot) && starves_trial(planner)) {
         op_trial_exempt(slot);
     }
-    return slot->trial.is_exempt || planner->trials.starts_all || !op_pool_awaits_trial(planner, slot->life.pool) ||
-           (is_pending && op_trial_has_reservation(planner));
+    return slot->trial.is_exempt || op_pool_starts_all(planner, slot->life.pool) ||
+           !op_pool_awaits_trial(planner, slot->life.pool) || (is_pending && op_trial_has_reservation(planner));
 }
 
 /* Whether it has a template that has failed: the one that halted the rollout, or that of an earlier edit. Learners that
@@ -260,7 +260,8 @@ static struct op_slot *choose_outdated(struct op_planner *planner, uint32_t pool
     struct op_slot *victim = NULL;
     for (uint32_t i = 0; i < planner->learner_count; i++) {
         struct op_slot *slot = &planner->learners[i];
-        if (is_replaceable(slot) && slot->life.pool == pool && (victim == NULL || is_replaced_before(slot, victim))) {
+        if (is_replaceable(planner, slot) && slot->life.pool == pool &&
+            (victim == NULL || is_replaced_before(slot, victim))) {
             victim = slot;
         }
     }
@@ -368,16 +369,16 @@ void op_planner_roll(struct op_planner *planner, struct op_slot *donor, bool may
         track(&slot->training_since_ns, op_slot_is_connected(slot) && slot->seen.current->has_merged, planner->now_ns);
         is_any_leaving = is_any_leaving || op_slot_is(slot, OP_SLOT_LEAVING);
         survey.connected += op_slot_is_connected(slot) ? 1 : 0;
-        survey.outdated += is_replaceable(slot) ? 1 : 0;
+        survey.outdated += is_replaceable(planner, slot) ? 1 : 0;
         bool is_pending = op_slot_is_staying(slot) && slot->seen.current->state == OP_PENDING;
         survey.pending += is_pending;
-        survey.pending_outdated += is_pending && op_slot_is_outdated(slot);
+        survey.pending_outdated += is_pending && is_replaceable(planner, slot);
         if (op_slot_is_trial(planner, slot) && op_slot_is_staying(slot) && !is_pending) {
             planner->rollout.goals[slot->life.pool] = 0; /* The template fits, so if it is preempted, try again. */
         }
-        survey.pools[slot->life.pool].outdated += is_replaceable(slot) ? 1 : 0;
+        survey.pools[slot->life.pool].outdated += is_replaceable(planner, slot) ? 1 : 0;
     }
-    if (!planner->wanted->rolls || survey.outdated == 0 || planner->trials.halt.cause != OP_HALT_NONE) {
+    if (!planner->wanted->rolls || survey.outdated == 0 || (donor != NULL && op_slot_is_parked(planner, donor))) {
         drop_goals(planner);
         return;
     }
@@ -386,7 +387,7 @@ void op_planner_roll(struct op_planner *planner, struct op_slot *donor, bool may
     }
     for (uint32_t i = 0; i < planner->learner_count; i++) {
         const struct op_slot *slot = &planner->learners[i];
-        if (!op_slot_is_kept(slot) || is_replaceable(slot)) {
+        if (!op_slot_is_kept(slot) || is_replaceable(planner, slot) || op_slot_is_parked(planner, slot)) {
             continue;
         }
         if (!op_slot_uses_proven(planner->wanted, slot)) {
@@ -399,6 +400,9 @@ void op_planner_roll(struct op_planner *planner, struct op_slot *donor, bool may
         wait_for(planner, NULL, OP_ROLLOUT_STARTING);
     }
     for (uint32_t pool = 0; pool < planner->wanted->pool_count; pool++) {
+        if (planner->trials.stages[pool] == OP_POOL_HALTED) {
+            planner->rollout.goals[pool] = 0;
+        }
         judge_pool(planner, pool, &survey, donor != NULL);
     }
     if (planner->plan->rollout.wait != OP_ROLLOUT_FREE || !has_lasted(planner, planner->rollout.calm_since_ns)) {

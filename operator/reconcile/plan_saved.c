@@ -23,12 +23,11 @@ static const struct dl_record_field slot_record = DL_TABLE(
     DL_VALUE("banned", trial.is_banned, OPTIONAL), DL_VALUE("startErrors", trial.start_errors, OPTIONAL));
 #undef DL_RECORD
 
-static const char *const halt_names[] = {"none", "invalid", "fails", "absent", "refused", "loss", NULL};
 #define DL_RECORD struct op_trials
 static const struct dl_record_field trials_record = DL_TABLE(
     DL_VALUE("edit", edit), DL_VALUE("acceptance", acceptance, OPTIONAL), DL_VALUE("accepted", is_accepted, OPTIONAL),
     DL_VALUE("startsAll", starts_all, OPTIONAL), DL_VALUE("recalls", recalls, OPTIONAL), DL_VALUE("reservedUntil", reserved_until_ns, OPTIONAL),
-    DL_TYPED("halt", halt.cause, ENUM, .names = halt_names, OPTIONAL), DL_VALUE("learner", halt.learner, OPTIONAL),
+    DL_TYPED("halt", halt.cause, ENUM, .names = op_halt_names, OPTIONAL), DL_VALUE("learner", halt.learner, OPTIONAL),
     DL_VALUE("loss", halt.loss, OPTIONAL), DL_VALUE("othersLoss", halt.others_loss, OPTIONAL));
 #undef DL_RECORD
 
@@ -82,7 +81,7 @@ void op_planner_follow_pools(struct op_planner *planner, const struct op_wanted 
     planner->rollout.leaver = (struct op_leaver){0};
     memset(planner->baselines, 0, DL_SPEC_POOLS_MAX * sizeof *planner->baselines);
     memset(planner->trials.stages, 0, sizeof planner->trials.stages);
-    memset(planner->trials.has_passed, 0, sizeof planner->trials.has_passed);
+    memset(planner->trials.pools, 0, sizeof planner->trials.pools);
     for (uint32_t from = 0; from < DL_SPEC_POOLS_MAX; from++) {
         uint32_t to = op_wanted_pool_index(wanted, before.pool_names[from]);
         if (to != OP_POOL_NONE) {
@@ -91,7 +90,6 @@ void op_planner_follow_pools(struct op_planner *planner, const struct op_wanted 
             planner->fallbacks[to] = before.fallbacks[from];
             planner->size_records[to] = before.size_records[from];
             planner->rollout.goals[to] = before.rollout.goals[from];
-            planner->trials.has_passed[to] = before.trials.has_passed[from];
         } else {
             orphans += before.scavenging[from].extra;
         }
@@ -187,7 +185,7 @@ static void save_rollout(const struct op_planner *planner, const struct op_wante
     dl_json_object_end(out);
     dl_json_object_begin(out, "passed");
     for (uint32_t i = 0; i < wanted->pool_count; i++) {
-        if (planner->trials.has_passed[i]) {
+        if (wanted->pools[i].trial.has_passed) {
             dl_json_put_bool(out, wanted->pools[i].name, true);
         }
     }
@@ -279,6 +277,17 @@ static void restore_ending(struct op_planner *planner, const cJSON *ending)
     }
 }
 
+/* Operators up to 0.6.0 have one verdict for all edited pools. It counts for a pool that has none of its own. */
+static void restore_shared_trial(struct op_planner *planner, uint32_t pool, bool has_passed)
+{
+    struct op_trials *trials = &planner->trials;
+    bool has_merged = has_passed || trials->halt.cause == OP_HALT_LOSS;
+    trials->pools[pool] = (struct op_pool_trial){.has_passed = has_passed,
+                                                 .is_accepted = trials->is_accepted,
+                                                 .halt = trials->halt,
+                                                 .work = has_merged ? OP_WORK_MERGED : OP_WORK_NONE};
+}
+
 void op_planner_restore(struct op_planner *planner, const struct op_wanted *wanted, const cJSON *saved)
 {
     const cJSON *pools = dl_json_member(saved, "scavenging"), *sizes = dl_json_member(saved, "sizes"), *node;
@@ -294,7 +303,7 @@ void op_planner_restore(struct op_planner *planner, const struct op_wanted *want
     dl_record_parse(&trials_record, dl_json_member(saved, "trials"), &planner->trials);
     dl_record_parse(&baseline_record, dl_json_member(saved, "trials"), &planner->baselines[OP_POOL_NONE]);
     for (uint32_t i = 0; i < wanted->pool_count; i++) {
-        planner->trials.has_passed[i] = dl_json_bool(dl_json_member(saved, "passed"), wanted->pools[i].name, false);
+        restore_shared_trial(planner, i, dl_json_bool(dl_json_member(saved, "passed"), wanted->pools[i].name, false));
         dl_record_parse(&scavenging_record, dl_json_member(pools, wanted->pools[i].name), &planner->scavenging[i]);
         planner->scavenging[i].has_grown = planner->scavenging[i].grown_ns != 0;
         planner->scavenging[i].step = DL_MIN(planner->scavenging[i].step, (uint32_t)DL_SPEC_LEARNERS_MAX);

@@ -139,8 +139,8 @@ void op_planner_tear_down(struct op_planner *planner)
          * have come and taken the final parameters before anybody saw it connected. */
         const struct op_slot *slot = &planner->learners[i];
         bool has_time = planner->ending.outcome == OP_JOB_SUCCEEDED && planner->now_ns < ask_ns;
-        bool is_idle = op_slot_is(slot, OP_SLOT_FINISHED) ||
-                       (slot->life.is_new && (syncers == 0 || serves_scripts(planner)) && !has_time);
+        bool is_too_late = syncers == 0 || serves_scripts(planner) || planner->progress->result >= 0;
+        bool is_idle = op_slot_is(slot, OP_SLOT_FINISHED) || (slot->life.is_new && is_too_late && !has_time);
         stop_worker(planner, slot, is_idle, ask_learners_ns);
     }
     stop_worker(planner, &planner->evaluator, is_evaluator_idle(planner), DL_MAX(ask_ns, ask_learners_ns));

@@ -80,6 +80,15 @@ static inline bool op_slot_uses_proven(const struct op_wanted *wanted, const str
     return slot->kind == OP_LEARNER && op_wanted_has_proven(wanted, slot->life.pool) && !slot->trial.is_updated;
 }
 
+/* Whether a halt keeps the learner from getting a new template. One that has no pool waits for any halt. */
+static inline bool op_slot_is_parked(const struct op_planner *planner, const struct op_slot *slot)
+{
+    const struct op_instance *current = slot->seen.current;
+    uint32_t pool = slot->life.pool != OP_POOL_NONE || current == NULL ? slot->life.pool : current->pool;
+    return pool != OP_POOL_NONE ? planner->trials.stages[pool] == OP_POOL_HALTED
+                                : planner->trials.halt.cause != OP_HALT_NONE;
+}
+
 bool op_slot_is_up(const struct op_slot *slot); /* Whether it is observed alive, or was started and is expected. */
 uint32_t op_planner_count_ready_syncers(const struct op_planner *planner);
 uint32_t op_slots_up(const struct op_slot *slots, uint32_t count);

@@ -160,17 +160,18 @@ enum op_pool_stage {
     OP_POOL_STABLE, /* It has no other template to go back to. */
     OP_POOL_TRIAL,  /* One learner tries the new template, and other starts use the proven one. */
     OP_POOL_WAVES,  /* The trial has passed, so every start uses the new template. */
-    OP_POOL_HALTED, /* The edit has failed in some pool, so every start uses the proven template. */
+    OP_POOL_HALTED, /* The template has failed, or waits for one that has, so every start uses the proven one. */
     OP_POOL_STAGE_COUNT
 };
 
 struct op_trials {
     uint64_t edit, acceptance; /* As in op_wanted, at the last plan. The next edit resets all of this. */
-    struct op_halt halt;
-    enum op_pool_stage stages[OP_POOL_NONE + 1]; /* A new planner reaches them again from `halt` and `has_passed`. */
-    bool has_passed[DL_SPEC_POOLS_MAX];          /* A learner with the pool's current template has passed. */
-    bool is_accepted;                            /* The owner has waived the evidence. */
-    bool starts_all;           /* The edit came while the job was suspended, so every start is a trial. */
+    struct op_pool_trial pools[OP_POOL_NONE + 1]; /* Each plan takes them from op_wanted. */
+    enum op_pool_stage stages[OP_POOL_NONE + 1];  /* These follow from `pools`, */
+    uint32_t failed_pool;                         /* and so does this, as in op_plan_rollout, */
+    struct op_halt halt;                          /* and that pool's halt. */
+    bool is_accepted;                             /* The owner has accepted the job's last edit. */
+    bool starts_all;           /* An edit came while the job was suspended, so every start in its pools is a trial. */
     bool recalls;              /* None of those got anywhere, so all but one per pool are being withdrawn. */
     int64_t reserved_until_ns; /* Until then at most, a node is being freed for a trial. */
 };

@@ -1,8 +1,9 @@
 /* Tries an edited template on one learner, while every other start uses the pool's proven template.
  *
- * A trial that passes (evidence.h) opens the way for the rest of its pool. One that fails halts the rollout: it is
- * stopped, and all starts use proven templates until the next edit, or until the owner accepts this one. The new
- * template becomes the proven one when the pool has no outdated learner left. */
+ * A trial that passes (evidence.h) opens the way for the rest of its pool. One that fails is stopped, and all
+ * starts in its pool use the proven template until that pool's template changes, or the owner accepts it. Pools whose
+ * rollout was under way wait for that too, or for an edit of their own. The new template becomes the proven one when
+ * the pool has no outdated learner left. */
 #ifndef OP_RECONCILE_PLAN_TRIAL_H
 #define OP_RECONCILE_PLAN_TRIAL_H
 
@@ -10,6 +11,8 @@
 
 /* Notices edits, and returns whether the owner has just accepted one. Call before slots get their fresh chance. */
 bool op_trial_follow_spec(struct op_planner *planner);
+/* Notes the edits that have had a push merged, in any of their pools. */
+void op_trial_follow_work(struct op_planner *planner, const struct op_instance *instances, uint32_t count);
 /* Updates every learner's verdict, and halts the rollout if a trial has failed. Call before the job's end is decided:
  * a failed trial must not fail the job. */
 void op_planner_judge_trials(struct op_planner *planner);
@@ -32,6 +35,7 @@ bool op_trial_has_reservation(struct op_planner *planner);
 
 /* Whether the pool has a new template, with which no learner has passed yet. */
 bool op_pool_awaits_trial(const struct op_planner *planner, uint32_t pool);
+bool op_pool_starts_all(const struct op_planner *planner, uint32_t pool); /* Each of its starts is a trial. */
 /* Whether the slot runs, or is about to run, such a template. */
 bool op_slot_is_trial(const struct op_planner *planner, const struct op_slot *slot);
 

@@ -250,6 +250,7 @@ void op_plan_make(struct op_planner *planner, const struct op_wanted *wanted, co
         planner->generation = wanted->generation;
         planner->is_suspended = false;
     }
+    op_trial_follow_work(planner, instances, count);
     op_planner_judge_trials(planner);
     if (!planner->ending.is_over) {
         op_planner_decide_end(planner);

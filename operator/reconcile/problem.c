@@ -41,31 +41,27 @@ void op_problem_add_risk(struct op_problem *problem)
                    has_cause ? cause.message : "a syncer has not stored them yet");
 }
 
-#define ACCEPT_COMMAND "kubectl annotate ddj/%s --overwrite " OP_ANNOTATION_ACCEPT "=$(date +%%s)"
-
-void op_problem_of_halt(const struct op_halt *halt, const char *job, const char *failure, struct op_problem *out)
+static bool has_words_of(const struct op_problem *problem, const struct op_problem *other)
 {
-    char why[OP_CONDITION_MESSAGE_MAX];
-    switch (halt->cause) {
-    case OP_HALT_NONE: return;
-    case OP_HALT_INVALID:
-    case OP_HALT_FAILS: snprintf(why, sizeof why, "%s", failure); break;
-    case OP_HALT_ABSENT:
-        snprintf(why, sizeof why, "learner %u does not join the job (see diloco logs)", halt->learner);
-        break;
-    case OP_HALT_REFUSED:
-        snprintf(why, sizeof why,
-                 "the syncers rejected the outer gradients of learner %u; check its learning rate. To go on "
-                 "regardless: " ACCEPT_COMMAND,
-                 halt->learner, job);
-        break;
-    case OP_HALT_LOSS:
-        snprintf(why, sizeof why,
-                 "learner %u had a loss of %.3g, against %.3g before. If that is intended: " ACCEPT_COMMAND,
-                 halt->learner, halt->loss, halt->others_loss, job);
-        break;
+    char start[OP_PROBLEM_ASIDE_MAX / 2];
+    snprintf(start, sizeof start, "%.*s", (int)sizeof start - 1, other->message);
+    return strstr(problem->message, start) != NULL;
+}
+
+bool op_problem_append(struct op_problem *problem, const struct op_problem *other)
+{
+    if (problem->reason[0] == 0) {
+        *problem = *other;
     }
-    op_problem_set(out, "RolloutHalted", "learners use the previous template; fix or revert the edit: %s", why);
+    if (other->reason[0] == 0 || has_words_of(problem, other)) {
+        return false;
+    }
+    char aside[OP_CONDITION_MESSAGE_MAX];
+    size_t size = sizeof problem->message;
+    snprintf(aside, sizeof aside, OP_PROBLEM_ALSO "%.40s: %.*s", other->reason, (int)size - 64, other->message);
+    size_t used = DL_MIN(strlen(problem->message), size - 1 - DL_MIN(strlen(aside), (size_t)OP_PROBLEM_ASIDE_MAX));
+    snprintf(problem->message + used, size - used, "%.*s", (int)(size - 1 - used), aside);
+    return true;
 }
 
 void op_problem_of_rollout(const struct op_plan *plan, const struct op_problem *cause, const char *last_failure,

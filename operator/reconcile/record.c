@@ -20,6 +20,7 @@ const struct dl_record_field op_job_record_table = DL_TABLE(
         DL_VALUE("holders", job.outage.holders), DL_VALUE("tokensPerSecond", job.outage.tokens_per_second),
         DL_VALUE("since", job.outage.since_ns), DL_VALUE("lostSeconds", job.outage.lost_seconds),
         DL_VALUE("lostTokens", job.outage.lost_tokens))),
+    DL_VALUE("reopened", job.reopened, OPTIONAL),
     DL_VALUE("triedEdit", attempt.tried_edit), DL_VALUE("endedSpec", attempt.ended_digest, OPTIONAL),
     DL_VALUE("syncerError", attempt.syncer_error, OPTIONAL),
     DL_VALUE("evaluatorFailure", edit.last.evaluator_failure, OPTIONAL),
@@ -28,7 +29,9 @@ const struct dl_record_field op_job_record_table = DL_TABLE(
 
 const struct dl_record_field op_job_record_proven_table = DL_TABLE(
     DL_VALUE("rollback", job.rollback), DL_VALUE("rolledBack", job.is_rolled_back, OPTIONAL),
-    DL_VALUE("edit", edit.digest), DL_VALUE("halt", edit.halt, OPTIONAL));
+    DL_VALUE("edit", edit.digest), DL_VALUE("halt", edit.halt, OPTIONAL),
+    DL_TYPED("work", edit.work, ENUM, .names = op_edit_work_names, OPTIONAL),
+    DL_VALUE("lastCheckpoint", job.last_checkpoint, OPTIONAL));
 #undef DL_RECORD
 /* clang-format on */
 
@@ -57,16 +60,23 @@ void op_job_record_on_plan(struct op_job_record *record, const struct op_wanted 
 
 const char *op_job_record_provenance(const struct op_job_record *record)
 {
+    static const char *const halts[] = {
+        [OP_WORK_NONE] = "the last edit's rollout halted, so the previous template trained the model",
+        [OP_WORK_MERGED] = "the last edit's rollout halted after some of its work was merged, so both templates "
+                           "trained the model",
+        [OP_WORK_ROLLED_BACK] = "the last edit's rollout halted, and the job was rolled back",
+    };
     if (record->edit.halt[0] != 0) {
-        return "the last edit's rollout halted, so the previous template trained the model";
+        return halts[record->edit.work];
     }
     return record->edit.is_pending
                ? "the last edit's rollout did not finish, so the previous template trained all or part of the model"
                : NULL;
 }
 
-void op_job_record_reopen(struct op_job_record *record, struct op_budget budget)
+void op_job_record_reopen(struct op_job_record *record, struct op_budget budget, int64_t generation)
 {
+    record->job.reopened = (uint64_t)generation;
     record->job.trained_budget = budget;
     record->attempt = (struct op_for_attempt){0};
     record->edit.last = (struct op_errors){0};

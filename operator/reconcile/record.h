@@ -38,8 +38,10 @@ struct op_for_job {                               /* Never reset. */
     struct op_budget trained_budget; /* The last one that it trained toward. */
     char key_id[OP_KEY_ID_MAX];      /* Identifies the signing key of the job's secret; empty: unknown. */
     struct op_outage outage;
-    uint64_t rollback;   /* A digest of the last rollback's annotation; 0: there is none. */
-    bool is_rolled_back; /* The job has not been resumed since. */
+    uint64_t rollback;                        /* A digest of the last rollback's annotation; 0: there is none. */
+    bool is_rolled_back;                      /* The job has not been resumed since. */
+    char last_checkpoint[DL_STATUS_WORD_MAX]; /* As the syncers last reported it. */
+    uint64_t reopened; /* The job's generation when it last went on after an end; 0: it never has. */
 };
 
 struct op_for_attempt {                  /* Reset when a job that is over goes on. */
@@ -57,7 +59,8 @@ struct op_errors {
 
 struct op_for_edit {                     /* Reset when a pool's template changes. */
     uint64_t digest;                     /* As op_wanted.edit; 0: unknown. */
-    char halt[OP_CONDITION_MESSAGE_MAX]; /* Why its trial has failed; empty: it has not. */
+    char halt[OP_CONDITION_MESSAGE_MAX]; /* The message for a pool whose template has failed; empty: none has. */
+    enum op_edit_work work;              /* That of the templates which are not proven. */
     bool is_pending;       /* An earlier template has trained, and this one has yet to reach all learners. */
     struct op_errors last; /* Also reset with the attempt. */
 };
@@ -75,7 +78,7 @@ void op_job_record_on_edit(struct op_job_record *record, uint64_t digest, bool h
 void op_job_record_on_plan(struct op_job_record *record, const struct op_wanted *wanted, const struct op_plan *plan);
 /* Says which template trained the model of a job that ends now. NULL: the one in its spec. */
 const char *op_job_record_provenance(const struct op_job_record *record);
-void op_job_record_reopen(struct op_job_record *record, struct op_budget budget);
+void op_job_record_reopen(struct op_job_record *record, struct op_budget budget, int64_t generation);
 
 /* Keeps learners away from first syncers that cannot hold the model. */
 void op_job_record_restrict(const struct op_job_record *record, struct op_wanted *wanted, struct op_progress *progress);

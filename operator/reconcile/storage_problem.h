@@ -2,10 +2,14 @@
 #ifndef OP_RECONCILE_STORAGE_PROBLEM_H
 #define OP_RECONCILE_STORAGE_PROBLEM_H
 
+#include "common/status/status.h"
 #include "operator/reconcile/pod.h"
 
 /* Returns the reason why a syncer's last run had no state to start from, or NULL if that is not why it ended. */
 const char *op_missing_state_reason(const struct op_pod *pod);
+
+/* Returns what the syncers fail to store, which may be empty. */
+const char *op_storage_warning(const struct dl_job_status *view);
 
 /* Returns the reason under which a syncer's warning is shown. */
 const char *op_warning_reason(const char *warning);

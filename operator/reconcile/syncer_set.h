@@ -48,7 +48,8 @@ struct op_syncer_set {
     uint64_t sized_for;            /* It is not part of `template_digest`, and syncers restart when it grows. */
     char terms[DL_TERMS_TEXT_MAX]; /* Empty: the syncers have none. They are not part of `template_digest`. */
     char claims[DL_TERMS_TEXT_MAX], fallbacks[DL_TERMS_TEXT_MAX]; /* As in claim.h. Empty until the first failover. */
-    bool is_idle; /* It has no replicas, because the operator runs the pods. */
+    char attempt[96]; /* Changes when a job that has ended goes on. It is not part of `template_digest`. */
+    bool is_idle;     /* It has no replicas, because the operator runs the pods. */
 };
 
 /* Call for every generation of the job, with its op_syncer_template_digest. */

@@ -109,6 +109,8 @@ uint64_t op_pool_digest(const struct op_render *render, uint32_t pool);
 /* A digest of the fields that a learner or evaluator gets only at its start. Unlike op_pool_digest, it does not depend
  * on the operator's version or options. `pool` is 0 for the evaluator. */
 uint64_t op_pod_revision(const struct dl_spec *spec, enum op_kind kind, uint32_t pool);
+uint64_t op_template_revision(const struct dl_spec *spec, uint32_t pool); /* A learner's, without the pool's name. */
+uint64_t op_program_digest(const char *template_json); /* The learner container's image, command and arguments. */
 
 /* Renders a pod like those of the syncers' StatefulSet, for a dry run. */
 DL_MUST_CHECK enum dl_rc op_render_syncer_pod(const struct op_render *render, char **out, struct dl_err *err);

@@ -83,10 +83,10 @@ static uint64_t add_pool(uint64_t digest, const struct dl_pool_spec *pool)
     return digest;
 }
 
-uint64_t op_pod_revision(const struct dl_spec *spec, enum op_kind kind, uint32_t pool)
+static uint64_t revision_of(const struct dl_spec *spec, enum op_kind kind, const struct dl_pool_spec *from,
+                            const char *name)
 {
-    const struct dl_pool_spec *from = &spec->learners.pools[pool];
-    uint64_t digest = add_text(add_text(0, from->name), from->template_json != NULL ? from->template_json : "");
+    uint64_t digest = add_text(add_text(0, name), from->template_json != NULL ? from->template_json : "");
     digest = add_number(digest, spec->training.data.revision);
     digest = op_template_is_custom(from->template_json) ? digest : add_built_in(digest, spec);
     if (kind == OP_EVALUATOR && spec->evaluator.command.count > 0) {
@@ -99,4 +99,27 @@ uint64_t op_pod_revision(const struct dl_spec *spec, enum op_kind kind, uint32_t
                           spec->training.data.validation_sequences);
     }
     return add_pool(digest, from);
+}
+
+uint64_t op_pod_revision(const struct dl_spec *spec, enum op_kind kind, uint32_t pool)
+{
+    return revision_of(spec, kind, &spec->learners.pools[pool], spec->learners.pools[pool].name);
+}
+
+uint64_t op_template_revision(const struct dl_spec *spec, uint32_t pool)
+{
+    return revision_of(spec, OP_LEARNER, &spec->learners.pools[pool], "") | 1;
+}
+
+uint64_t op_program_digest(const char *template_json)
+{
+    static const char *const keys[] = {"image", "command", "args"};
+    DL_AUTO_JSON cJSON *tree = template_json != NULL ? cJSON_Parse(template_json) : NULL;
+    const cJSON *container = op_tree_named(dl_json_member(dl_json_member(tree, "spec"), "containers"), "learner");
+    uint64_t digest = 0;
+    for (size_t i = 0; i < DL_COUNT_OF(keys); i++) {
+        DL_AUTO_FREE char *text = cJSON_PrintUnformatted(dl_json_member(container, keys[i]));
+        digest = add_text(digest, text != NULL ? text : "");
+    }
+    return digest;
 }

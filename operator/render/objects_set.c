@@ -16,6 +16,9 @@ static void complete_template(const struct op_syncer_set *set, const cJSON *clai
                      set->terms);
         op_render_variable(container, DL_ENV_TERMS, set->terms, NULL);
     }
+    if (set->attempt[0] != 0) {
+        op_render_variable(container, DL_ENV_ATTEMPT, set->attempt, NULL);
+    }
     double bytes =
         op_quantity(dl_json_text(dl_json_member(dl_json_member(claim, "resources"), "requests"), "storage", "0"));
     if (claim != NULL && set->observed != NULL && bytes > op_quantity(set->observed->size)) {

@@ -320,7 +320,8 @@ void sy_claims_start(struct sy_claims *claims)
     /* The only learner of a job is believed, as before the restart: nobody else would ever correct this estimate. */
     if (possible > 0 && sy_roster_capacity(claims->roster) > 1) {
         claims->usual_rate[SY_CLAIM_TOKENS] = (double)claims->tokens / possible;
-        claims->usual_rate[SY_CLAIM_STEPS] = (double)claims->step * sy_roster_capacity(claims->roster) / possible;
+        claims->usual_rate[SY_CLAIM_STEPS] =
+            (double)sy_claims_job_step(claims) * sy_roster_capacity(claims->roster) / possible;
     }
     for (uint32_t m = 0; m < claims->roster->end; m++) {
         claims->accounts[learner_of(claims, m)] =

@@ -41,12 +41,19 @@ struct sy_claims {
     const struct sy_roster *roster;
     const struct sy_reports *reports;
     const struct sy_links *links;
+    const double *merged_steps; /* The job's (steps.h). */
     struct sy_counted *members;
     struct sy_account accounts[DL_SPEC_LEARNERS_MAX];
     double usual_rate[SY_CLAIM_KINDS]; /* One learner's last known rate per second; 0: unknown. */
     uint64_t step;                     /* The furthest learner's. */
     uint64_t tokens;                   /* Summed over all incarnations. */
 };
+
+/* How far the job has come, for thresholds. Its own count waits for merges, and a learner's restarts at 0. */
+static inline uint64_t sy_claims_job_step(const struct sy_claims *claims)
+{
+    return (double)claims->step > *claims->merged_steps ? claims->step : (uint64_t)*claims->merged_steps;
+}
 
 /* A slot gets another incarnation. Its first `tokens` are counted already, or must never be. */
 void sy_claims_assign(struct sy_claims *claims, uint32_t m, uint64_t step, uint64_t tokens);

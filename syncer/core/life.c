@@ -90,7 +90,8 @@ static void connect_modules(struct sy_core *core)
         (struct sy_exchange){.shard = shard, .roster = roster, .reports = reports, .links = links, .rounds = rounds};
     core->peers = (struct sy_peers){.exchange = &core->exchange};
     core->holds = (struct sy_holds){.exchange = &core->exchange};
-    core->claims = (struct sy_claims){.shard = shard, .roster = roster, .reports = reports, .links = links};
+    core->claims = (struct sy_claims){
+        .shard = shard, .roster = roster, .reports = reports, .links = links, .merged_steps = &core->steps.merged};
     core->stall = (struct sy_stall){.shard = shard, .claims = claims, .guard = &core->guard};
     core->work = (struct sy_work){.shard = shard, .claims = claims, .exchange = &core->exchange, .stall = &core->stall};
     core->leases = (struct sy_leases){

@@ -66,7 +66,7 @@ static bool describe_job(const struct sy_core *core, char *text, size_t size)
                                  core->roster.leaves[SY_LEAVE_GOODBYE] >
                              0;
     if (core->shard.finishing || !has_lost_learners ||
-        (double)core->claims.step < INTERVALS_MIN * sy_steady_interval(&core->links) ||
+        (double)sy_claims_job_step(&core->claims) < INTERVALS_MIN * sy_steady_interval(&core->links) ||
         !(share < DL_MERGED_SHARE_LOW)) {
         return false;
     }

@@ -38,12 +38,14 @@ static uint64_t unmerged_tokens(const struct sy_stall *stall, uint32_t local)
 
 static double unmerged_steps(const struct sy_stall *stall, uint32_t local)
 {
-    return (double)unmerged_tokens(stall, local) * (double)stall->claims->step / fmax((double)stall->claims->tokens, 1);
+    return (double)unmerged_tokens(stall, local) * (double)sy_claims_job_step(stall->claims) /
+           fmax((double)stall->claims->tokens, 1);
 }
 
 static bool is_overdue(const struct sy_stall *stall, uint32_t local)
 {
-    double interval = sy_steady_interval(stall->claims->links), share = OVERDUE_SHARE * (double)stall->claims->step;
+    double interval = sy_steady_interval(stall->claims->links),
+           share = OVERDUE_SHARE * (double)sy_claims_job_step(stall->claims);
     return unmerged_steps(stall, local) > fmin(fmax(share, INTERVALS_MIN * interval), INTERVALS_MAX * interval);
 }
 

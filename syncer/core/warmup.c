@@ -78,7 +78,8 @@ void sy_warm_connect(struct sy_warmup *warmup, uint32_t m)
  * counts for more, or the warm-up could last through all of it. */
 uint64_t sy_warm_step(const struct sy_warmup *warmup)
 {
-    uint64_t step = DL_MAX(warmup->claims->step, warmup->synced_steps), due = dl_warmup_share(warmup->run_steps);
+    uint64_t step = DL_MAX(sy_claims_job_step(warmup->claims), warmup->synced_steps),
+             due = dl_warmup_share(warmup->run_steps);
     bool is_shortened = sync_of(warmup)->warmup.steps == DL_WARMUP_BY_LENGTH && warmup->plan.count > 0 && due > 0 &&
                         due < warmup->plan.stages[0].end && sy_links_span_sites(warmup->links);
     return is_shortened ? (uint64_t)((double)step * (double)warmup->plan.stages[0].end / (double)due) : step;

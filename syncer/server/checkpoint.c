@@ -31,6 +31,7 @@
 #include "syncer/server/fragments.h"
 #include "syncer/server/incoming.h"
 #include "syncer/server/lifetime.h"
+#include "syncer/server/orders.h"
 #include "syncer/store/checkpoint.h"
 
 /* A new automatic checkpoint is added before an old one goes. */
@@ -48,7 +49,8 @@ struct sy_checkpoints {
     bool judged[SY_CHECKPOINTS_MAX];
     uint64_t last_id; /* The newest that was used. */
     struct sy_retention retention;
-    int64_t due_ns;               /* When the next automatic checkpoint is due; 0: not computed yet. */
+    char kept[DL_KEPT_CHECKPOINTS_TEXT_MAX]; /* The list from which `retention` has its kept ones. */
+    int64_t due_ns;                          /* When the next automatic checkpoint is due; 0: not computed yet. */
     bool is_thinned;              /* The log has said that the volume holds fewer checkpoints than it should. */
     uint64_t uploaded;            /* The bucket's newest complete checkpoint. */
     int64_t unsaved_ns;           /* Since when there is merged work that the bucket lacks; 0: there is none. */
@@ -76,6 +78,21 @@ bool sy_checkpoint_id_parse(const char *text, uint64_t *out)
     *out = (uint64_t)epoch << SY_CHECKPOINT_COUNTER_BITS | number;
     return *end == 0 && epoch > 0 && epoch < (UINT64_C(1) << 40) && number > 0 &&
            number < (UINT64_C(1) << SY_CHECKPOINT_COUNTER_BITS);
+}
+
+/* Leaves `retention` as it is unless the whole list is valid. */
+static bool parse_kept(const char *ids, struct sy_retention *retention)
+{
+    char text[DL_KEPT_CHECKPOINTS_TEXT_MAX], *rest = ids[0] != 0 ? text : NULL;
+    uint64_t kept[SY_RETENTION_KEPT_MAX] = {0};
+    bool is_valid = snprintf(text, sizeof text, "%s", ids) < (int)sizeof text;
+    for (uint32_t i = 0; is_valid && rest != NULL; i++) {
+        is_valid = i < SY_RETENTION_KEPT_MAX && sy_checkpoint_id_parse(strsep(&rest, ","), &kept[i]);
+    }
+    if (is_valid) {
+        memcpy(retention->kept, kept, sizeof kept);
+    }
+    return is_valid;
 }
 
 static bool is_name(const char *text)
@@ -115,7 +132,12 @@ enum dl_rc sy_checkpoints_open(struct sy_server *server, struct dl_err *err)
         all->last_id = all->list[all->count - 1].id;
         sy_core_restore_cut(server->core, all->last_id);
     }
-    return rc == DL_OK ? sy_store_retention(server->store, &all->retention, err) : rc;
+    rc = rc == DL_OK ? sy_store_retention(server->store, &all->retention, err) : rc;
+    sy_orders_read_kept(server, all->kept, sizeof all->kept);
+    if (!parse_kept(all->kept, &all->retention)) {
+        all->kept[0] = 0;
+    }
+    return rc;
 }
 
 void sy_checkpoints_close(struct sy_server *server)
@@ -662,6 +684,31 @@ enum dl_rc sy_checkpoint_remove(struct sy_server *server, uint64_t id, struct dl
     }
     forget(server->checkpoints, id);
     return DL_OK;
+}
+
+enum dl_rc sy_checkpoints_keep(struct sy_server *server, const char *ids, struct dl_err *err)
+{
+    struct sy_checkpoints *all = server->checkpoints;
+    if (!parse_kept(ids, &all->retention)) {
+        return dl_err_set(err, DL_EINVAL, "say which checkpoints, at most %d: POST /keep-checkpoints?ids=3.1,3.17",
+                          SY_RETENTION_KEPT_MAX);
+    }
+    snprintf(all->kept, sizeof all->kept, "%s", ids);
+    return sy_orders_save_kept(server, ids, err);
+}
+
+void sy_checkpoints_status(const struct sy_server *server, struct dl_job_status *status)
+{
+    const struct sy_checkpoints *all = server->checkpoints;
+    char id[SY_CHECKPOINT_ID_MAX] = "";
+    for (uint32_t i = 0; i < all->count; i++) {
+        if (all->durable[i] && !sy_retention_is_abandoned(&all->retention, all->list[i].id)) {
+            sy_checkpoint_id_text(all->list[i].id, id);
+        }
+    }
+    snprintf(status->last_checkpoint, sizeof status->last_checkpoint, "%.*s", DL_STATUS_WORD_MAX - 1, id);
+    status->keeps_checkpoints = true;
+    memcpy(status->kept_checkpoints, all->kept, sizeof all->kept);
 }
 
 static void add_u64(cJSON *object, const char *name, uint64_t value)

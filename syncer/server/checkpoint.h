@@ -2,6 +2,7 @@
 #ifndef SY_SERVER_CHECKPOINT_H
 #define SY_SERVER_CHECKPOINT_H
 
+#include "common/status/status.h"
 #include "syncer/server/incoming.h"
 #include "syncer/server/process.h"
 
@@ -30,6 +31,9 @@ DL_MUST_CHECK enum dl_rc sy_checkpoint_begin_final(struct sy_server *server, con
 /* DL_OK once the checkpoint is durable, DL_AGAIN until then, and DL_ENOTFOUND if it was not kept. */
 enum dl_rc sy_checkpoint_await(const struct sy_server *server, uint64_t id);
 DL_MUST_CHECK enum dl_rc sy_checkpoint_remove(struct sy_server *server, uint64_t id, struct dl_err *err);
+/* Replaces the list of checkpoints that retention spares: ids with commas between them, or none. */
+DL_MUST_CHECK enum dl_rc sy_checkpoints_keep(struct sy_server *server, const char *ids, struct dl_err *err);
+void sy_checkpoints_status(const struct sy_server *server, struct dl_job_status *status);
 char *sy_checkpoints_json(struct sy_server *server); /* The caller frees the text. NULL: no memory. */
 /* Adds the array `checkpoints` to the object that is open, as the history has it. */
 void sy_checkpoints_write(const struct sy_server *server, struct dl_json_out *out);

@@ -10,6 +10,7 @@
 #include "syncer/server/history.h"
 #include "syncer/server/http_state.h"
 #include "syncer/server/lifetime.h"
+#include "syncer/server/orders.h"
 #include "syncer/server/rounds.h"
 #include "syncer/server/sites.h"
 #include "syncer/server/takeover.h"
@@ -29,6 +30,7 @@ void sy_server_check_end(struct sy_server *server, const struct sy_core_view *vi
                                                      .tokens_lost = view->tokens_lost,
                                                      .loss = (double)view->loss};
         snprintf(server->ending->end.message, sizeof server->ending->end.message, "%s", view->message);
+        sy_orders_save_end(server, view->stop_result, view->message);
     }
 }
 

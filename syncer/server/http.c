@@ -18,6 +18,7 @@
 #include "syncer/server/ending.h"
 #include "syncer/server/final_upload.h"
 #include "syncer/server/history.h"
+#include "syncer/server/orders.h"
 #include "syncer/server/pages.h"
 #include "syncer/server/rounds.h"
 #include "syncer/server/sites.h"
@@ -322,6 +323,11 @@ static struct reply stop(struct sy_server *server, const struct sy_http_session 
     (void)session;
     sy_core_on_stop_request(server->core, server->now_ns, DL_STOP_REQUESTED, "a stop was requested");
     sy_server_actions(server);
+    struct sy_core_view view;
+    sy_core_view(server->core, server->now_ns, &view);
+    if (view.phase == SY_FINISHING) { /* The process may die before the last rounds are over. */
+        sy_orders_save_end(server, view.stop_result, "a stop was requested");
+    }
     return accepted("stopping: fragments are merged once more\n");
 }
 
@@ -413,6 +419,13 @@ static struct reply unpin(struct sy_server *server, const struct sy_http_session
     return rc == DL_OK ? accepted("removing it\n") : refused(rc, &err);
 }
 
+static struct reply keep_checkpoints(struct sy_server *server, const struct sy_http_session *session)
+{
+    struct dl_err err;
+    enum dl_rc rc = sy_checkpoints_keep(server, session->ids, &err);
+    return rc == DL_OK ? accepted("keeping them\n") : refused(rc, &err);
+}
+
 static struct reply ban(struct sy_server *server, const struct sy_http_session *session)
 {
     struct dl_err err;
@@ -436,10 +449,17 @@ static const struct sy_http_command {
     const char *path;
     struct reply (*run)(struct sy_server *server, const struct sy_http_session *session);
 } commands[] = {
-    {"/stop", stop},   {"/finish", finish},         {"/drain", drain},
-    {"/scale", scale}, {"/checkpoint", checkpoint}, {"/unpin", unpin},
-    {"/ban", ban},     {"/upload", upload},         {"/keep-state", keep_state},
+    {"/stop", stop},
+    {"/finish", finish},
+    {"/drain", drain},
+    {"/scale", scale},
+    {"/checkpoint", checkpoint},
+    {"/unpin", unpin},
+    {"/ban", ban},
+    {"/upload", upload},
+    {"/keep-state", keep_state},
     {"/zones", zones},
+    {"/keep-checkpoints", keep_checkpoints},
 };
 
 static struct reply execute(struct sy_server *server, const struct sy_http_command *command,
@@ -514,6 +534,7 @@ static int on_post(struct sy_server *server, struct lws *wsi, struct sy_http_ses
         return answer_text(wsi, session, status, reason);
     }
     sy_take_argument(wsi, "id=", session->id, sizeof session->id);
+    sy_take_argument(wsi, "ids=", session->ids, sizeof session->ids);
     sy_take_argument(wsi, "name=", session->name, sizeof session->name);
     sy_take_argument(wsi, "learners=", session->learners, sizeof session->learners);
     sy_take_argument(wsi, "learner=", session->learner, sizeof session->learner);

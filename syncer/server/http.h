@@ -3,6 +3,7 @@
 #define SY_SERVER_HTTP_H
 
 #include "common/auth/command.h"
+#include "common/status/status.h"
 #include "common/zones.h"
 #include "syncer/server/artifacts.h"
 #include "syncer/server/http_state.h"
@@ -18,7 +19,7 @@ struct sy_http_session { /* The state of an HTTP request. libwebsockets keeps on
     uint64_t tokens;
     char id[64], name[72], learners[16]; /* Arguments of the command. */
     char learner[16], evaluator[16], generation[24];
-    char zones[DL_ZONES_TEXT_MAX];
+    char zones[DL_ZONES_TEXT_MAX], ids[DL_KEPT_CHECKPOINTS_TEXT_MAX + 1]; /* One more shows that it was cut. */
 };
 
 DL_MUST_CHECK enum dl_rc sy_http_open(struct sy_server *server, uint32_t visitors_max, struct dl_err *err);

@@ -42,6 +42,7 @@ struct sy_server_options {
     /* Where the gateway for remote sites listens (NULL: nowhere), and where it finds the shards. */
     const char *gateway_listen, *gateway_shards;
     const char *token;       /* The job's secret. */
+    const char *attempt;     /* DL_ENV_ATTEMPT; NULL: every start resumes the job. */
     uint64_t parameters_max; /* DL_ENV_PARAMETERS_MAX; 0: no limit. */
     bool has_custom_trainer; /* The job's own learners run a program of the user's. */
     /* A new data revision begins at once, without waiting for its first learner (syncer/core/revisions.h). `diloco run`

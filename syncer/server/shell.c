@@ -34,6 +34,7 @@
 #include "syncer/server/inbound.h"
 #include "syncer/server/incoming.h"
 #include "syncer/server/lifetime.h"
+#include "syncer/server/orders.h"
 #include "syncer/server/pages.h"
 #include "syncer/server/process.h"
 #include "syncer/server/quantize.h"
@@ -541,6 +542,8 @@ static void loop(struct sy_server *server)
             server->store != NULL ? server->options->state_dir : "memory-only", server->epoch,
             server->fragments->count);
     server->now_ns = dl_now_ns();
+    sy_server_actions(server);
+    sy_orders_repeat_end(server);
     sy_server_actions(server);
     sy_server_schedule_tick(server);
     while (server->fatal.rc == DL_OK && !sy_server_is_over(server)) {

@@ -19,6 +19,7 @@
 #include "syncer/server/admission.h"
 #include "syncer/server/artifacts.h"
 #include "syncer/server/audit.h"
+#include "syncer/server/checkpoint.h"
 #include "syncer/server/files.h"
 #include "syncer/server/final_upload.h"
 #include "syncer/server/fragments.h"
@@ -222,6 +223,13 @@ static const char *other_warning(const struct sy_server *server)
     return warning[0] != 0 ? warning : sy_artifacts_warning(server);
 }
 
+static const char *storage_warning(const struct sy_server *server)
+{
+    const char *warning = sy_backup_warning(server->options->backup);
+    bool is_trouble = warning[0] != 0 && strncmp(warning, DL_WARNING_RESTORED, strlen(DL_WARNING_RESTORED)) != 0;
+    return is_trouble ? warning : sy_artifacts_warning(server);
+}
+
 static void write_dissent(const struct sy_server *server, char out[DL_STATUS_WARNING_MAX])
 {
     for (const struct sy_conn *conn = server->conns->first; conn != NULL; conn = conn->next) {
@@ -266,6 +274,8 @@ bool sy_status_gather(const struct sy_server *server, struct dl_job_status *stat
     SET_TEXT(status->job, server->spec->name);
     SET_TEXT(status->message, view.message);
     write_warning(server, &view, status->warning);
+    SET_TEXT(status->storage_warning, storage_warning(server));
+    sy_checkpoints_status(server, status);
     SET_TEXT(status->degraded, view.degraded != NULL ? view.degraded : "");
     snprintf(status->roll_back_to, sizeof status->roll_back_to, "%.*s", DL_STATUS_WORD_MAX - 1, view.roll_back_to);
     if (view.has_stage) {

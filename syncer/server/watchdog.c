@@ -54,7 +54,7 @@ static void send_heartbeat(struct sy_conn *conn, const struct sy_core_view *view
     conn->heartbeat_tokens = view->tokens;
     struct dl_wire_message message = {.type = DL_WIRE_HEARTBEAT};
     message.as.heartbeat = (struct dl_wire_heartbeat){.sequence = ++conn->heartbeats,
-                                                      .step = view->step,
+                                                      .step = view->furthest_step,
                                                       .tokens = view->tokens,
                                                       .main = (uint8_t)sy_core_main(conn->server->core, conn->member),
                                                       .sent_ns = (uint64_t)conn->server->now_ns};

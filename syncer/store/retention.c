@@ -104,7 +104,7 @@ static double loss_of(const struct place *place)
 }
 
 struct rank { /* The highest goes first. */
-    enum { LAST_GOOD, OLDEST, NEEDED, ABANDONED, SPARE } class;
+    enum { KEPT, LAST_GOOD, OLDEST, NEEDED, ABANDONED, SPARE } class;
     double order;
 };
 
@@ -117,6 +117,16 @@ static struct rank rank_of(const struct place *place, bool is_oldest)
     /* A checkpoint that replaces a missing one is off its level's grid, so its neighbors may be needed for longer. */
     bool is_spare = (periods > NEEDED_PERIODS && loss_of(place) <= LOSS_MAX) || place->at == place->before;
     return is_spare ? (struct rank){SPARE, periods} : (struct rank){NEEDED, -loss_of(place)};
+}
+
+static bool is_kept(const struct sy_retention *retention, uint64_t id)
+{
+    for (uint32_t i = 0; i < SY_RETENTION_KEPT_MAX; i++) {
+        if (retention->kept[i] == id) {
+            return true;
+        }
+    }
+    return false;
 }
 
 uint64_t sy_retention_victim(const struct sy_retention *retention, const uint64_t *ids, uint32_t count,
@@ -140,6 +150,7 @@ uint64_t sy_retention_victim(const struct sy_retention *retention, const uint64_
             /* Where copies are scarce, starting over takes the place of the oldest checkpoint. */
             rank = rank_of(&place, i == first && room.needed >= DL_CHECKPOINTS_KEPT);
             rank.class = ids[i] <= retention->good && next > retention->good ? LAST_GOOD : rank.class;
+            rank.class = is_kept(retention, ids[i]) ? KEPT : rank.class;
             place.before = place.at;
             place.at = place.after;
         }

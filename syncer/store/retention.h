@@ -23,13 +23,15 @@
 #include <stdint.h>
 
 #define SY_RETENTION_ROLLBACKS_MAX 32
+#define SY_RETENTION_KEPT_MAX 16
 
 struct sy_rollback {
     uint64_t target, newest; /* It went back to `target` when `newest` was the newest checkpoint. */
 };
 
-struct sy_retention { /* What decides besides the ids. */
-    uint64_t good;    /* The last good checkpoint; 0: none. */
+struct sy_retention {                     /* What decides besides the ids. */
+    uint64_t good;                        /* The last good checkpoint; 0: none. */
+    uint64_t kept[SY_RETENTION_KEPT_MAX]; /* Those from before edits that are not proven; 0: none. */
     uint32_t rollback_count;
     struct sy_rollback rollbacks[SY_RETENTION_ROLLBACKS_MAX]; /* Newest first. */
 };
@@ -65,7 +67,7 @@ struct sy_retention_room {
 };
 
 /* Returns the checkpoint to remove next, or 0. `ids` is in ascending order. It is never the newest, and the last good
- * one (or the one before, if `ids` lacks it) only if nothing else is left. */
+ * one (or the one before, if `ids` lacks it) only if nothing but kept ones is left. Those go last. */
 uint64_t sy_retention_victim(const struct sy_retention *retention, const uint64_t *ids, uint32_t count,
                              struct sy_retention_room room);
 

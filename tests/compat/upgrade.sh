@@ -61,6 +61,7 @@ for part in "$@"; do
                 on_cluster "$tree" test_helm_upgrade.py
                 on_cluster "$tree" test_helm_trial.py
             done
+            on_cluster "${release_trees[-1]}" test_helm_halt.py
             on_cluster "$OLD_TREE" test_helm_upgrade.py
             tree=$(tests/compat/old_tree.sh $oldest_failover)
             on_cluster "$tree" test_helm_failover.py

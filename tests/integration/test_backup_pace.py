@@ -36,6 +36,7 @@ def test_uploads_rest_and_a_full_volume_is_thinned_and_reported(build):
         (e.folder / "full").touch()
         before = newest_round()
         e.wait(lambda: "no room for another checkpoint" in e.status()["warning"], 60, "the warning", every=0.2)
+        check("no room for another checkpoint" in e.status()["storageWarning"], "storageWarning lacks it")
         check(len(listed()) <= 2 and newest_round() > before, f"no new checkpoint replaced the old ones: {listed()}")
 
         def is_overdue_with_nothing_to_upload():

@@ -74,11 +74,11 @@ ORDER = {
         "plan_rollout", "plan_observe", "plan_shutdown", "plan_report", "plan_saved", "planner",
         "agent", "poll", "labels", "claim", "outage", "replicas", "end_reasons", "pod",
         "pod_events", "pod_start", "storage_problem", "export", "syncer_set", "outcome", "conditions",
-        "problem", "crossing", "record", "guest", "failover",
+        "problem", "problems", "crossing", "pool_edit", "record", "guest", "failover",
     ],
     "operator/controller": [
         "options", "context", "job", "request", "life", "cache", "turn",
-        "shape", "sizing", "proven", "token", "progress", "deletion", "resize", "owned", "setup", "expose", "admission",
+        "shape", "sizing", "token", "progress", "proven", "deletion", "resize", "owned", "setup", "expose", "admission",
         "workers", "waits", "agents", "spares", "start", "assign", "ends", "pods", "syncers", "export",
         "saved", "status", "zones", "unchanged", "intake", "reconcile", "controller",
     ],
@@ -117,7 +117,7 @@ ORDER = {
     "syncer/server": [
         "server", "conn_state", "process", "access_state", "http_state", "fragments", "lifetime",
         "timer", "files", "audit", "events", "times", "totals", "tape", "tls", "socket", "cpu", "incoming", "layout",
-        "site_code", "sites", "checkpoint", "final_upload", "history",
+        "site_code", "sites", "orders", "checkpoint", "final_upload", "history",
         "conn", "weights_only", "quantize", "relayed", "writer", "transmit", "sums", "resume",
         "access", "admission", "watchdog", "replicate", "takeover", "arguments", "artifacts",
         "bookmarks", "inbound", "rounds", "reader", "ending",

@@ -27,7 +27,9 @@ static inline bool is_history(const cJSON *item)
 
         "preferredDuringSchedulingIgnoredDuringExecution",
         /* A StatefulSet's claim template is immutable, so the claims themselves are resized. */
-        "volumeClaimTemplates", DL_ENV_VOLUME_BYTES};
+        "volumeClaimTemplates", DL_ENV_VOLUME_BYTES,
+        /* It counts how often the job was resumed. */
+        DL_ENV_ATTEMPT};
     const char *key = item->string != NULL ? item->string : dl_json_text(item, "name", "");
     for (size_t i = 0; i < DL_COUNT_OF(keys); i++) {
         if (strcmp(key, keys[i]) == 0) {

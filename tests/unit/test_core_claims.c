@@ -60,13 +60,13 @@ static void test_liars_count_for_no_more_than_others(void)
     struct rig *rig = start(LEARNERS);
     uint32_t usual = train(rig, steps, LEARNERS, LEARNERS, 0);
     CU_ASSERT_EQUAL(rig_view(rig).tokens, (uint64_t)steps * LEARNERS * RIG_STEP_TOKENS);
-    CU_ASSERT_EQUAL(rig_view(rig).step, steps);
+    CU_ASSERT_EQUAL(rig_view(rig).furthest_step, steps);
     rig_free(rig);
     for (uint32_t liars = 1; liars <= 3; liars++) { /* Several do not vouch for one another. */
         rig = start(LEARNERS);
         uint32_t opened = train(rig, steps, LEARNERS - liars, LEARNERS, 500);
         CU_ASSERT(rig_view(rig).tokens <= ((uint64_t)steps * LEARNERS + liars * (AT_ONCE + 1)) * RIG_STEP_TOKENS);
-        CU_ASSERT(rig_view(rig).step <= steps + AT_ONCE + 1);
+        CU_ASSERT(rig_view(rig).furthest_step <= steps + AT_ONCE + 1);
         CU_ASSERT(opened <= usual + usual * AT_ONCE / steps + rig->spec->sync.fragments);
         rig_free(rig);
     }
@@ -102,7 +102,7 @@ static void test_joining_anew_earns_nothing(void)
         rig_event(rig);
     }
     CU_ASSERT(rig_view(rig).tokens - before <= AT_ONCE * RIG_STEP_TOKENS);
-    CU_ASSERT(rig_view(rig).step <= 10 + AT_ONCE);
+    CU_ASSERT(rig_view(rig).furthest_step <= 10 + AT_ONCE);
     rig_free(rig);
 }
 
@@ -142,7 +142,7 @@ static void test_what_was_trained_without_a_syncer_counts(void)
     uint32_t member;
     CU_ASSERT_EQUAL(rig_rejoin(rig, 0, 0, &member), DL_OK);
     CU_ASSERT_EQUAL(rig_view(rig).tokens, 600000);
-    CU_ASSERT_EQUAL(rig_view(rig).step, 6000);
+    CU_ASSERT_EQUAL(rig_view(rig).furthest_step, 6000);
     rig_free(rig);
 }
 

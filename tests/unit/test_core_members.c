@@ -676,7 +676,7 @@ static void test_restored_tokens(void)
     CU_ASSERT_EQUAL(rig->welcome.fragments[2].version, 9);
     CU_ASSERT_EQUAL(rig_count(rig, SY_ACT_SEND), 4);
     CU_ASSERT_EQUAL(rig_view(rig).tokens, 5200);
-    CU_ASSERT_EQUAL(rig_view(rig).step, 40);
+    CU_ASSERT_EQUAL(rig_view(rig).furthest_step, 40);
     CU_ASSERT_EQUAL(rig_view(rig).joins, 4);
     CU_ASSERT_EQUAL(rig_view(rig).tokens_merged, 1000); /* A fragment, of four. */
     struct sy_core_totals again;

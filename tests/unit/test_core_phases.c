@@ -643,7 +643,7 @@ static void test_estimates_and_goodput(void)
     struct sy_core_view view = rig_view(rig);
     CU_ASSERT_DOUBLE_EQUAL(view.goodput, 0.5, 1e-6); /* One of two learners computes all the time. */
     CU_ASSERT_EQUAL(view.loss, 2.0f);
-    CU_ASSERT_EQUAL(view.step, 40);
+    CU_ASSERT_EQUAL(view.furthest_step, 40);
     struct sy_member_view member;
     CU_ASSERT_TRUE(sy_core_member(rig->core, 0, &member));
     CU_ASSERT_DOUBLE_EQUAL(member.step_seconds, 0.1, 1e-9);

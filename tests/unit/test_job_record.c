@@ -59,7 +59,7 @@ static void test_each_part_has_its_lifetime(void)
     CU_ASSERT(record.edit.halt[0] == 'h' && record.edit.last.error[0] == 'e');
     op_job_record_on_edit(&record, 8, true);
     CU_ASSERT(record.edit.halt[0] == 0 && record.edit.last.error[0] == 0 && record.attempt.tried_edit == 7);
-    op_job_record_reopen(&record, (struct op_budget){.tokens = 9});
+    op_job_record_reopen(&record, (struct op_budget){.tokens = 9}, 3);
     CU_ASSERT(record.attempt.tried_edit == 0 && record.edit.digest == 8);
     CU_ASSERT(record.job.shards == 3 && record.job.setup.stage == OP_SETUP_HELD);
 }

@@ -289,7 +289,8 @@ static void report_process(struct object *pod, struct process *process)
 {
     char end[128] = "";
     if (process->last_word != NULL) {
-        bool is_success = strcmp(process->last_word, "succeeded") == 0 || strcmp(process->last_word, "stopped") == 0;
+        bool is_success = strcmp(process->last_word, "succeeded") == 0 || strcmp(process->last_word, "stopped") == 0 ||
+                          strcmp(process->last_word, "requested") == 0;
         snprintf(end, sizeof end, "'terminated':{'exitCode':%d,'message':'%s'}",
                  is_success                   ? 0
                  : process->last_word[0] != 0 ? 1

@@ -27,7 +27,7 @@ spec:
     - {name: Phase, type: string, jsonPath: .status.phase}
     - {name: Learners, type: integer, jsonPath: .status.learners.connected, description: Connected learners.}
     - {name: Quorum, type: string, jsonPath: .status.syncer.quorum, description: Present/required.}
-    - {name: Step, type: integer, jsonPath: .status.syncer.step, description: Of the furthest learner.}
+    - {name: Step, type: integer, jsonPath: .status.syncer.step, description: Inner steps of the job.}
     - {name: Loss, type: string, jsonPath: .status.syncer.loss, description: 'Training loss, nats per token.'}
     - {name: Goodput, type: string, jsonPath: .status.syncer.goodput, description: Share of time spent training.}
     - {name: Merged, type: string, jsonPath: .status.syncer.mergedShare, description: Share of trained tokens that reached the model.}
@@ -1299,7 +1299,7 @@ spec:
                   started: {type: boolean, description: A syncer has run and may hold weights.}
                   url: {type: string, description: Where invited learners connect.}
                   round: {type: integer, format: int64, description: Rounds merged.}
-                  step: {type: integer, format: int64, description: Inner steps of the furthest learner.}
+                  step: {type: integer, format: int64, description: Inner steps of the whole job.}
                   tokens: {type: integer, format: int64, description: Trained by all learners.}
                   loss: {type: string}
                   validationLoss: {type: string}
