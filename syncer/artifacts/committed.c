@@ -44,11 +44,16 @@ static enum dl_rc judge(struct sy_folder *folder, const char *name, struct dl_er
         sy_index_put(&folder->index, &same);
         return DL_OK;
     }
+    const struct sy_entry *lost = sy_index_find(&folder->index, SY_ENTRY_LOST, name);
+    if ((listed == NULL || listed->is_gone) && has_content(lost, &found)) {
+        struct sy_entry again = *lost; /* With a new time, it would pass for newer than what pods hold. */
+        again.version = found.version;
+        sy_index_record(&folder->index, &again);
+        return DL_OK;
+    }
     /* A snapshot has only a refusal for a file that was being saved, and the mirror keeps its earlier copy. */
     const struct sy_entry *refusal = sy_index_find(&folder->index, SY_ENTRY_REFUSED, name);
-    if ((listed == NULL && refusal != NULL && strcmp(refusal->writer, SY_WRITER_SCAN) == 0) ||
-        ((listed == NULL || listed->is_gone) &&
-         has_content(sy_index_find(&folder->index, SY_ENTRY_LOST, name), &found))) {
+    if (listed == NULL && refusal != NULL && strcmp(refusal->writer, SY_WRITER_SCAN) == 0) {
         return DL_OK;
     }
     rc = is_known ? DL_OK : sy_folder_set_aside(folder, path, found, SY_UNCOMMITTED, err); /* Known: it was deleted. */
