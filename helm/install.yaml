@@ -817,7 +817,7 @@ spec:
                         maximum: 3600
                         default: -1
                   trust:
-                    description: "known: pushes with absurd norms or NaN are rejected, and so are those of an invited site that keep opposing the others, unless you vouch for it. open: participants are untrusted; pushes have about equal weight, a majority decides which are merged, and learner 0, which should be yours, provides the initial weights. Use a sync.quorum of at least 3 and more than twice the expected number of malicious learners. full: like known, but no site is rejected for its direction, and a learner may count as 64 rather than 8 times as fast as the others, for a large machine among small ones."
+                    description: "known: pushes with absurd norms or NaN are rejected, and so are those of an invited site that keep opposing the others, unless you vouch for it. open: participants are untrusted; pushes have about equal weight, a majority decides which are merged, and learner 0, which should be yours, provides the initial weights. Use a sync.quorum of at least 3 and more than twice the expected number of malicious learners. full: like known, but every site counts as vouched for, so none is rejected for its direction or limited in its weight."
                     type: string
                     enum:
                     - known

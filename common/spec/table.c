@@ -210,9 +210,8 @@ const struct dl_field dl_spec_fields[] = {
          "the others, unless you vouch for it. open: "
          "participants are untrusted; pushes have about equal weight, a majority decides which are merged, and learner "
          "0, which should be yours, provides the initial weights. Use a sync.quorum of at least 3 and more than twice "
-         "the expected number of malicious learners. full: like known, but no site is rejected for its direction, "
-         "and a learner may count as 64 rather than 8 times as fast as the others, for a large machine among small "
-         "ones."),
+         "the expected number of malicious learners. full: like known, but every site counts as vouched for, so "
+         "none is rejected for its direction or limited in its weight."),
     ENUM("sync.merge.method", sync.merge.method, methods, "rda", FROZEN,
          "How outer gradients are merged. mean: weighted mean. rda (radial-directional averaging): averages norms and "
          "directions separately, so the update does not shrink when learners disagree. Omitted: mean with the default "

@@ -198,7 +198,7 @@ struct op_pool_trial {
     bool has_passed;     /* A learner has passed with it. */
     bool is_accepted;    /* The owner has waived the evidence. */
     struct op_halt halt;
-    uint64_t held_by; /* Another pool's template, which failed while this one was under way; 0: none. */
+    uint64_t held_by; /* Another pool's template of the same edit, which has failed; 0: none. */
     enum op_edit_work work;
 };
 

@@ -374,7 +374,7 @@ static void update_baselines(struct op_planner *planner)
     }
 }
 
-/* The pools that are under way wait too, since one edit tends to bring them all the same code. */
+/* The other pools of the same edit wait too, since it tends to bring them all the same code. */
 static void halt(struct op_planner *planner, uint32_t failed, struct op_halt why)
 {
     const struct op_wanted *wanted = planner->wanted;
@@ -389,7 +389,7 @@ static void halt(struct op_planner *planner, uint32_t failed, struct op_halt why
         }
         if (wanted->pools[pool].template == wanted->pools[failed].template) {
             own->halt = why;
-        } else if (own->held_by == 0) {
+        } else if (own->held_by == 0 && own->edit == trials->pools[failed].edit) {
             own->held_by = wanted->pools[failed].template;
         }
     }

@@ -45,6 +45,7 @@ static struct truth {
     char ended_attempt[128];                 /* The syncer has stopped the job in this attempt. */
     int ended_for, pushes_at_stop;
     bool is_stopped;
+    bool may_be_held; /* The operator may have seen the last edit together with an earlier one. */
     int newest_pod, accepted_at;
     uint64_t state;
     int calm_seconds, differences;
@@ -449,6 +450,10 @@ static struct pool *draw_pool(void)
 static void edit(const char *kind, struct pool *only)
 {
     truth.versions[truth.version_count].kind = kind;
+    truth.may_be_held = truth.is_invalid;
+    for (int i = 0; i < truth.pool_count; i++) {
+        truth.may_be_held = truth.may_be_held || cloud.second - truth.pools[i].edited_at < SETTLED_SECONDS;
+    }
     for (struct pool *pool = truth.pools; pool < truth.pools + truth.pool_count; pool++) {
         if (only == NULL || pool == only) {
             pool->version = truth.version_count;
@@ -596,7 +601,7 @@ static bool does_each_pool_train(void)
                         strcmp(label_of(it->pod, OP_LABEL_POOL), pool->name) == 0;
         }
         if (pool->group == SPOT && pool->version == truth.version_count - 1 && is_good(pool->version) &&
-            training < pool->replicas) {
+            !truth.may_be_held && training < pool->replicas) {
             return false;
         }
     }
