@@ -258,6 +258,66 @@ static void test_the_owner_accepts_another_loss(void)
     }
 }
 
+static void test_an_acceptance_revives_no_earlier_edit(void)
+{
+    for (int waits = 0; waits < 2; waits++) {
+        begin(4, 4, POOL("p", 2, "old") "," POOL("q", 2, "old"));
+        edit(POOL("p", 2, "higher-loss") "," POOL("q", 2, "old"));
+        WITHIN(300, has_condition("Degraded", "RolloutHalted", "of pool p"));
+        WITHIN(300, count_with("old") == 4);
+        edit(POOL("p", 2, "higher-loss") "," POOL("q", 2, "high-loss"));
+        WITHIN(300, waits == 0 || has_condition("Degraded", "RolloutHalted", "of pool q"));
+        annotate(OP_ANNOTATION_ACCEPT);
+        WITHIN(600, count_with("high-loss") == 2 && has_condition("Degraded", "RolloutHalted", "of pool p"));
+        pass(60);
+        CU_ASSERT_EQUAL(count_with("old"), 2);
+        annotate(OP_ANNOTATION_ACCEPT);
+        WITHIN(600, count_with("higher-loss") == 2 && has_condition("Degraded", "AsWanted", ""));
+        end_world();
+    }
+}
+
+/* Leaves what 0.6.0 saves: one verdict for the job, and the halt's message. Parsing would round the digests. */
+static void restart_from_shared_verdict(void)
+{
+    stop_operator();
+    DL_AUTO_FREE char *saved = strdup(text_at(job()->json, "status", "controllerState"));
+    int hidden = 0;
+    for (char *key; (key = strstr(saved, "\"edit\":{")) != NULL; hidden++) {
+        key[1] = '_';
+    }
+    CU_ASSERT(hidden > 0);
+    op_tree_text(cJSON_GetObjectItemCaseSensitive(job()->json, "status"), "controllerState", saved);
+    start_operator();
+}
+
+static void test_a_verdict_of_an_earlier_release_stays(void)
+{
+    static const char *const rows[][2] = {{"crashes", "ImportError"}, {"high-loss", "Its work was merged"}};
+    for (size_t i = 0; i < DL_COUNT_OF(rows); i++) {
+        begin(3, 3, BOTH("old"));
+        edit_both(rows[i][0]);
+        WITHIN(600, has_condition("Degraded", "RolloutHalted", "previous template"));
+        WITHIN(300, count_with("old") == 3);
+        pass(10);
+        restart_from_shared_verdict();
+        weakest = 3;
+        pass(300);
+        CU_ASSERT(weakest == 3 && has_condition("Degraded", "RolloutHalted", rows[i][1]));
+        end_world();
+    }
+    begin(3, 3, POOL("p", 0, "old"));
+    edit(POOL("p", 0, "new"));
+    WITHIN(300, count_with("old") == 1);
+    pass(6);
+    restart_from_shared_verdict();
+    preempt_all(); /* The trial has passed, so no start goes back. */
+    pass(5);
+    WITHIN(200, count_with("old") + count_with("new") == 3);
+    CU_ASSERT_EQUAL(count_with("new"), 3);
+    end_world();
+}
+
 static bool says(const char *key, const char *part)
 {
     DL_AUTO_FREE char *text = cJSON_PrintUnformatted(at(job()->json, "status", key));
@@ -495,6 +555,8 @@ UNIT_MAIN("controller_rollout", {"learners are replaced a few at a time", test_l
           {"an ended job says which template trained", test_an_ended_job_says_which_template_trained},
           {"a slow start is waited for", test_a_slow_start_is_waited_for},
           {"the owner accepts another loss", test_the_owner_accepts_another_loss},
+          {"an acceptance revives no earlier edit", test_an_acceptance_revives_no_earlier_edit},
+          {"a verdict of an earlier release stays", test_a_verdict_of_an_earlier_release_stays},
           {"every other start has the proven template", test_every_other_start_has_the_proven_template},
           {"a fix replaces learners that cannot run", test_a_fix_replaces_learners_that_cannot_run},
           {"code that the owner replaces at rest does not run again",
