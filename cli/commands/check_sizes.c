@@ -38,7 +38,8 @@ static void print_shards(const struct dl_spec *spec, uint64_t parameters, const 
     printf("%-22s %s for the chart's default of " DL_SIZING_MEMORY_MAX " and " DL_SIZING_VOLUME_MAX
            " per syncer, and a load of %.0f %%\n",
            "shards", fits ? "enough" : "too few", 100 * DL_SIZING_LOAD_MAX);
-    if (!fits && dl_sizing_choose_shards(&better, parameters, limits)) {
+    if (!fits && dl_sizing_choose_shards(&better, parameters, limits) &&
+        (better.syncer.shards != spec->syncer.shards || better.sync.fragments != spec->sync.fragments)) {
         print_split("  recommended", "", &better, spec);
         putchar('\n');
         print_syncer("  each syncer then", &better, parameters, limits->step_seconds);

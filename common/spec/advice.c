@@ -264,7 +264,12 @@ static void on_pools(const struct advice *a)
                    l->max + 1);
         }
     }
-    if (reach > l->max) {
+    if (reach > DL_SPEC_LEARNERS_MAX) {
+        advise(a, "spec.learners.max",
+               " %u: the pools would take %" PRIu64 " learners with all that they may scavenge, and a job has %d at "
+               "most; lower scavenge.max",
+               l->max, reach, DL_SPEC_LEARNERS_MAX);
+    } else if (reach > l->max) {
         advise(a, "spec.learners.max",
                " %u: the pools would take %" PRIu64 " learners with all that they may scavenge; use %" PRIu64, l->max,
                reach, reach);

@@ -50,12 +50,14 @@ static const char *list(const struct dl_zones *zones, struct tally left, char ou
     return out;
 }
 
-/* Moving the syncers helps only if most learners share a zone. Their volumes stay, so it takes a new job. */
-static void write_remedy(const struct op_crossing *crossing, const struct tally *learners, char *out, size_t size)
+/* Moving only the syncers helps if most learners share another zone. Their volumes stay, so it takes a new job. */
+static void write_remedy(const struct op_crossing *crossing, const struct tally *shards, const struct tally *learners,
+                         char *out, size_t size)
 {
     uint8_t zone = fullest(learners);
     const char *name = dl_zones_name(crossing->zones, zone);
-    const char *what = 2 * learners->in[zone] > learners->all ? "the syncers" : "the syncers and pools";
+    bool do_syncers_suffice = 2 * learners->in[zone] > learners->all && shards->in[zone] < shards->all;
+    const char *what = do_syncers_suffice ? "the syncers" : "the syncers and pools";
     if (!crossing->has_trained && name[0] != 0) {
         snprintf(out, size, "Nothing is trained yet: create the job again with %s in %s%s", what, name,
                  crossing->takes_budget && !crossing->has_budget ? ", or set sync.trafficBudget" : "");
@@ -85,7 +87,7 @@ void op_crossing_judge(const struct op_crossing *crossing, struct op_problem *ou
         return;
     }
     char of_shards[2 * LIST_MAX], of_learners[2 * LIST_MAX], remedy[192];
-    write_remedy(crossing, &learners, remedy, sizeof remedy);
+    write_remedy(crossing, &shards, &learners, remedy, sizeof remedy);
     op_problem_set(out, OP_CROSSING_REASON,
                    "%.0f %% of the traffic crosses zones, about %.0f GB an hour (syncers: %s; learners: %s). %s "
                    "(docs/kubernetes-reference.md#zones)",

@@ -1,9 +1,9 @@
 /* Tries an edited template on one learner, while every other start uses the pool's proven template.
  *
- * A trial that passes (evidence.h) opens the way for the rest of its pool. One that fails is stopped, and all
- * starts in its pool use the proven template until that pool's template changes, or the owner accepts it. The other pools
- * of the same edit wait for that too, or for an edit of their own. The new template becomes the proven one when
- * the pool has no outdated learner left. */
+ * A trial that passes (evidence.h) opens the way for the rest of its pool. One that fails is stopped, and all starts in
+ * its pool use the proven template until that pool's template changes, or the owner accepts it. The other pools of the
+ * same edit wait for that too, or for an edit of their own. The new template becomes the proven one when the pool has
+ * no outdated learner left. */
 #ifndef OP_RECONCILE_PLAN_TRIAL_H
 #define OP_RECONCILE_PLAN_TRIAL_H
 

@@ -182,6 +182,7 @@ static void test_a_job_warns_while_much_traffic_crosses(void)
     CU_ASSERT_PTR_NULL(strstr(warning("a,b:a:bb", (struct op_crossing){.has_trained = true}), "trafficBudget"));
     CU_ASSERT_PTR_NOT_NULL(strstr(warning("a,b:a:bb", (struct op_crossing){0}), "again with the syncers in b "));
     CU_ASSERT_PTR_NOT_NULL(strstr(warning("a,b,c:a:abc", running), "the syncers and pools"));
+    CU_ASSERT_PTR_NOT_NULL(strstr(warning("a,b:aa:aaaabbb", running), "the syncers and pools"));
 }
 
 static void test_no_list_of_zones_displaces_the_remedy(void)
