@@ -170,8 +170,12 @@ static const struct op_slot *find_trial(const struct op_planner *planner)
 /* Every plan has to choose the same one, or its replacement would be removed again. So speed does not count here. */
 static struct op_slot *choose_donor(struct op_planner *planner, const struct scaling *scaling)
 {
-    const struct op_slot *trial = find_trial(planner);
-    bool has_failed_trial = trial != NULL && op_slot_is_parked(planner, trial) && op_slot_is_staying(trial);
+    bool has_failed_trial = false;
+    for (uint32_t i = 0; i < planner->learner_count; i++) {
+        const struct op_slot *slot = &planner->learners[i];
+        has_failed_trial = has_failed_trial || (op_slot_is_trial(planner, slot) && op_slot_is_parked(planner, slot) &&
+                                                op_slot_is_staying(slot));
+    }
     if (!needs_extra_learner(planner)) {
         return NULL;
     }
