@@ -271,9 +271,8 @@ static void watch(struct turn *t)
     DL_AUTO_FREE struct op_instance *instances =
         calloc((t->bucket != NULL ? t->bucket->count : 0) + 1, sizeof *instances);
     if (instances != NULL) {
-        op_plan_count(instances, op_instances_join(instances, observe(t, instances), t->wall_ns), &t->plan);
+        op_plan_count(&t->wanted, instances, op_instances_join(instances, observe(t, instances), t->wall_ns), &t->plan);
     }
-    t->plan.rollout.outdated = job->wanted.pool_count > 0 ? t->plan.rollout.outdated : 0;
     op_status_say(t);
     if (t->plan.syncers_ready > 0) {
         op_controller_wake(t->c, job->key, DL_MAX(job->progress->poll_due_ns, t->now_ns + OP_SETTLE_NS));

@@ -443,7 +443,8 @@ DL_MUST_CHECK enum dl_rc op_planner_new(struct op_planner **out, struct dl_err *
 void op_planner_free(struct op_planner *planner); /* NULL is fine. */
 
 /* Counts the instances as a plan does, for a job whose spec allows no plan. Sets nothing else. */
-void op_plan_count(const struct op_instance *instances, uint32_t count, struct op_plan *plan);
+void op_plan_count(const struct op_wanted *wanted, const struct op_instance *instances, uint32_t count,
+                   struct op_plan *plan);
 
 /* Makes the plan. `instances` may be in any order. Once a phase is terminal it stays. */
 void op_plan_make(struct op_planner *planner, const struct op_wanted *wanted, const struct op_progress *progress,

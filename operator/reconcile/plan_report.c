@@ -4,13 +4,14 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "common/mem.h"
 #include "operator/reconcile/plan_join.h"
 #include "operator/reconcile/plan_size.h"
 #include "operator/reconcile/plan_slot.h"
 
-static void count_learner(const struct op_instance *learner, bool is_outdated, struct op_plan *plan)
+static void count_learner(const struct op_instance *learner, uint32_t index, bool is_outdated, struct op_plan *plan)
 {
-    struct op_plan_pool removed = {0}, *pool = learner->pool != OP_POOL_NONE ? &plan->pools[learner->pool] : &removed;
+    struct op_plan_pool removed = {0}, *pool = index != OP_POOL_NONE ? &plan->pools[index] : &removed;
     uint32_t running = learner->state == OP_RUNNING ? 1 : 0, connected = running && learner->connected ? 1 : 0;
     plan->rollout.outdated += is_outdated ? 1 : 0;
     plan->running += running;
@@ -22,20 +23,24 @@ static void count_learner(const struct op_instance *learner, bool is_outdated, s
     plan->terminating += learner->state == OP_TERMINATING ? 1 : 0;
 }
 
-/* Nothing replaces a learner that has ended, so those that are left are all that the job can have. */
-void op_plan_count(const struct op_instance *instances, uint32_t count, struct op_plan *plan)
+/* The learners that exist are wanted too, since they may be scavenged, or the last valid spec may be unknown. */
+void op_plan_count(const struct op_wanted *wanted, const struct op_instance *instances, uint32_t count,
+                   struct op_plan *plan)
 {
+    uint32_t existing = 0, replicas = 0, members[OP_POOL_NONE + 1] = {0};
     for (const struct op_instance *it = instances; it < instances + count; it++) {
         plan->syncers_ready += it->kind == OP_SYNCER && it->state == OP_RUNNING && it->ready ? 1 : 0;
-        if (it->kind != OP_LEARNER || it->state > OP_RUNNING) {
-            continue;
-        }
-        count_learner(it, it->is_edited, plan);
-        plan->desired++;
-        if (it->pool != OP_POOL_NONE) {
-            plan->pools[it->pool].desired++;
+        if (it->kind == OP_LEARNER && it->state <= OP_RUNNING) {
+            count_learner(it, it->pool, it->is_edited && wanted->pool_count > 0, plan);
+            existing++;
+            members[it->pool]++;
         }
     }
+    for (uint32_t i = 0; i < wanted->pool_count; i++) {
+        plan->pools[i].desired = DL_MAX(members[i], wanted->pools[i].replicas);
+        replicas += wanted->pools[i].replicas;
+    }
+    plan->desired = DL_MAX(existing, replicas);
 }
 
 static void count_learners(const struct op_planner *planner, struct op_plan *plan)
@@ -62,7 +67,9 @@ static void count_learners(const struct op_planner *planner, struct op_plan *pla
             plan->waiting += !op_slot_is(slot, OP_SLOT_GIVEN_UP) && !op_slot_is_expected(slot) ? 1 : 0;
             continue;
         }
-        count_learner(current, op_slot_is_kept(slot) && op_slot_is_outdated(slot), plan);
+        /* The learners of a renamed pool keep their old label for as long as its rollout is halted. */
+        uint32_t pool = current->pool == OP_POOL_NONE && op_slot_is_kept(slot) ? slot->life.pool : current->pool;
+        count_learner(current, pool, op_slot_is_kept(slot) && op_slot_is_outdated(slot), plan);
         if (current->state == OP_RUNNING && current->pool != OP_POOL_NONE) {
             plan->pools[current->pool].shrunk += op_slot_is_shrunk(planner->wanted, slot) ? 1 : 0;
         }

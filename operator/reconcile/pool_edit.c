@@ -67,25 +67,25 @@ void op_pool_edit_follow(struct op_pool_edit *edit, const struct op_pool_trial *
 void op_pool_edit_describe_halt(const struct op_pool_edit *edit, const char *pool, const char *job,
                                 const char *namespace, struct op_problem *out)
 {
-    char who[DL_SPEC_NAME_MAX + 16] = "", merged[256] = "";
+    char who[DL_SPEC_NAME_MAX + 16] = "", merged[320] = "";
     enum op_halt_cause cause = edit->trial.halt.cause;
     if (pool != NULL) {
         snprintf(who, sizeof who, " of pool %s", pool);
     }
     if (edit->trial.work == OP_WORK_MERGED && edit->checkpoint[0] != 0) {
-        snprintf(
-            merged, sizeof merged,
-            ". Its work was merged, and `kubectl diloco rollback ddj/%.63s -n %.63s --checkpoint %.23s` undoes that",
-            job, namespace, edit->checkpoint);
+        snprintf(merged, sizeof merged,
+                 "; the edit's work was merged. To return to the last checkpoint from before it: kubectl diloco "
+                 "rollback ddj/%.63s -n %.63s --checkpoint %.23s",
+                 job, namespace, edit->checkpoint);
     } else if (edit->trial.work == OP_WORK_MERGED) {
-        snprintf(merged, sizeof merged, ". Its work was merged, and no checkpoint from before it is known");
+        snprintf(merged, sizeof merged, "; the edit's work was merged, and no checkpoint from before it is known");
     }
     op_problem_set(out, "RolloutHalted",
-                   "%slearners%s use the previous template; " LEAD "%s%s. %s: kubectl -n %.63s annotate ddj/%.63s "
-                   "--overwrite " OP_ANNOTATION_ACCEPT "=$(date +%%s)",
-                   edit->trial.has_passed ? "new " : "", who, edit->failure, merged,
+                   "%slearners%s use the previous template; " LEAD "%s. %s: kubectl -n %.63s annotate ddj/%.63s "
+                   "--overwrite " OP_ANNOTATION_ACCEPT "=$(date +%%s)%s",
+                   edit->trial.has_passed ? "new " : "", who, edit->failure,
                    cause == OP_HALT_LOSS      ? "If that is intended"
                    : cause == OP_HALT_REFUSED ? "To go on regardless"
                                               : "To try again",
-                   namespace, job);
+                   namespace, job, merged);
 }

@@ -69,6 +69,9 @@ const char *op_job_record_provenance(const struct op_job_record *record)
     if (record->edit.halt[0] != 0) {
         return halts[record->edit.work];
     }
+    if (record->edit.is_pending && record->edit.work == OP_WORK_MERGED) {
+        return "the last edit's rollout did not finish, so both templates trained the model";
+    }
     return record->edit.is_pending
                ? "the last edit's rollout did not finish, so the previous template trained all or part of the model"
                : NULL;

@@ -293,7 +293,7 @@ static void restart_from_shared_verdict(void)
 
 static void test_a_verdict_of_an_earlier_release_stays(void)
 {
-    static const char *const rows[][2] = {{"crashes", "ImportError"}, {"high-loss", "Its work was merged"}};
+    static const char *const rows[][2] = {{"crashes", "ImportError"}, {"high-loss", "work was merged"}};
     for (size_t i = 0; i < DL_COUNT_OF(rows); i++) {
         begin(3, 3, BOTH("old"));
         edit_both(rows[i][0]);

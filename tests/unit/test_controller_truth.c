@@ -308,6 +308,15 @@ static void check_counts(void)
     if (!truth.is_invalid && said_number("learners", "outdated") < counts.outdated) {
         FAULT("%d learners are outdated, but the status says %d", counts.outdated, said_number("learners", "outdated"));
     }
+    int in_pools = 0;
+    const cJSON *pool;
+    cJSON_ArrayForEach(pool, at(dl_json_member(job()->json, "status"), "learners", "pools"))
+    {
+        in_pools += (int)dl_json_u32(pool, "running", 0);
+    }
+    if (!truth.is_invalid && in_pools < counts.running - 1) { /* One may only be waiting for its replacement. */
+        FAULT("%d learners run, but the pools count %d", counts.running, in_pools);
+    }
     int lag = truth.steps - said_number("syncer", "step");
     if (find_syncer() != NULL && (lag < 0 || lag > SETTLED_SECONDS)) {
         FAULT("the job has taken %d steps, but the status says %d", truth.steps, said_number("syncer", "step"));
@@ -318,7 +327,7 @@ static void check_undo(const struct version *version)
 {
     int named = 0;
     const char *command = strstr(degraded("message"), "--checkpoint 1.");
-    bool is_told = says("Its work was merged");
+    bool is_told = says("work was merged");
     if (is_told ? version->merged == 0 : version->merged - version->merged_unwatched > UNSEEN_PUSHES) {
         FAULT("%d pushes of the edit were merged, and the job says: %s", version->merged, degraded("message"));
     }
