@@ -312,7 +312,7 @@ static void check_counts(void)
     const cJSON *pool;
     cJSON_ArrayForEach(pool, at(dl_json_member(job()->json, "status"), "learners", "pools"))
     {
-        in_pools += (int)dl_json_u32(pool, "running", 0);
+        in_pools += dl_json_member(pool, "running")->valueint;
     }
     if (!truth.is_invalid && in_pools < counts.running - 1) { /* One may only be waiting for its replacement. */
         FAULT("%d learners run, but the pools count %d", counts.running, in_pools);
