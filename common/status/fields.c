@@ -65,7 +65,7 @@ const struct dl_record_field dl_job_record = DL_TABLE(
     DL_VALUE("keepsCheckpoints", keeps_checkpoints, SHARD_ONLY, OPTIONAL),
     DL_VALUE("keptCheckpoints", kept_checkpoints, SHARD_ONLY, OPTIONAL),
     DL_VALUE("round", round, SUM, METRIC("diloco_rounds_merged_total", "Rounds merged and committed.")),
-    DL_VALUE("step", step, LARGEST, METRIC("diloco_step", "The job's inner steps: the mean over its learners, across their restarts.")),
+    DL_VALUE("step", step, LARGEST, METRIC("diloco_step", "The job's inner steps, or the furthest learner's if that is more.")),
     DL_VALUE("tokens", tokens, LARGEST,
              METRIC("diloco_tokens_total", "Tokens trained by all learners, as they report.")),
     DL_VALUE("tokensMerged", tokens_merged, MEAN,

@@ -244,7 +244,7 @@ void sy_core_view(const struct sy_core *core, int64_t now_ns, struct sy_core_vie
         .is_warm = core->warmup.is_over,
         .quorum_have = core->roster.connected,
         .quorum_need = core->roster.quorum,
-        .step = sy_steps_now(&core->steps),
+        .step = DL_MAX(core->claims.step, sy_steps_now(&core->steps)), /* Only the first survives a restart exactly. */
         .furthest_step = core->claims.step,
         .rounds_merged = core->rounds.merged,
         .tokens = core->claims.tokens,

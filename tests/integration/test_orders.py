@@ -115,8 +115,8 @@ def test_steps_go_on_when_the_learner_is_replaced(build):
         e.wait(lambda: e.status()["tokens"] >= before["tokens"] + 60 * tokens_per_step, 120, "60 more steps")
         after = e.status()
         taken = (after["tokens"] - before["tokens"]) / tokens_per_step
-        check(abs(after["step"] - before["step"] - taken) <= 0.25 * taken,
-              f"{taken} steps took the job from {before['step']} to {after['step']}")
+        check(abs(after["step"] - before["jobSteps"] - taken) <= 0.25 * taken,
+              f"{taken} steps took the job from {before['jobSteps']} to {after['step']}")
         check(e.metrics()["diloco_step"] >= after["step"], "the metric lags")
 
 
