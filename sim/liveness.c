@@ -4,8 +4,9 @@
  * others made many versions, and the learner took many intervals' steps. The time limit leaves room for the timeouts
  * that end a dead connection. None of this relies on what the cores believe.
  *
- * Two learners cannot deliver by design: one whose link is saturated, and a straggler in synchronous mode, where rounds
- * go on without it (docs/protocol.md). */
+ * A learner whose link is saturated cannot deliver. Two rules also drop late work by design (docs/protocol.md), and a
+ * learner of any speed can be late for many rounds in a row. In synchronous mode it is therefore enough that it answers
+ * its pulls. In the basic exchange it is enough that it applies a version which is already too stale to push on. */
 #include "common/mem.h"
 #include "sim/state.h"
 
@@ -22,18 +23,40 @@ static struct sim_pushed mark_of(const struct sim_world *world, const struct sim
                                .at_ns = world->now_ns};
 }
 
-static bool is_excused(const struct sim_world *world, const struct sim_learner *learner)
+static bool is_saturated(const struct sim_world *world, const struct sim_learner *learner)
 {
     const struct sim_pipe *up = learner->site != NULL ? &learner->site->up : &learner->up;
     const struct sim_pipe *down = learner->site != NULL ? &learner->site->down : &learner->down;
-    return DL_MAX(up->free_ns, down->free_ns) > world->now_ns + SIM_SECOND ||
-           (world->config.spec->sync.mode == DL_SYNC_SYNCHRONOUS && learner->speed > 1);
+    return DL_MAX(up->free_ns, down->free_ns) > world->now_ns + SIM_SECOND;
+}
+
+static void mark_moving(struct sim_world *world, uint32_t n, uint32_t fragment)
+{
+    struct sim_learner *learner = &world->learners[n];
+    learner->pushed[fragment] = mark_of(world, learner, fragment);
 }
 
 void sim_liveness_on_push(struct sim_world *world, uint32_t n, uint32_t fragment)
 {
-    struct sim_learner *learner = &world->learners[n];
-    learner->pushed[fragment] = mark_of(world, learner, fragment);
+    mark_moving(world, n, fragment);
+}
+
+void sim_liveness_on_push_none(struct sim_world *world, uint32_t n, uint32_t fragment)
+{
+    if (world->config.spec->sync.mode == DL_SYNC_SYNCHRONOUS) {
+        mark_moving(world, n, fragment);
+    }
+}
+
+void sim_liveness_on_apply(struct sim_world *world, uint32_t n, uint32_t fragment, uint64_t version)
+{
+    const struct dl_sync_spec *sync = &world->config.spec->sync;
+    uint32_t shards = world->config.spec->syncer.shards;
+    uint64_t newest = world->syncers[fragment % shards].making[fragment / shards].version;
+    bool is_basic = !dl_sync_is_adaptive(sync) || (world->config.old_learners >> n & 1) != 0;
+    if (is_basic && version + sync->merge.staleness_max < newest) {
+        mark_moving(world, n, fragment);
+    }
 }
 
 void sim_liveness_on_step(struct sim_world *world, uint32_t n)
@@ -45,7 +68,7 @@ void sim_liveness_on_step(struct sim_world *world, uint32_t n)
         const struct sim_pushed now = mark_of(world, learner, p);
         struct sim_pushed *last = &learner->pushed[p];
         if (now.conn == SIM_NONE || now.conn != last->conn || last->version == 0 || !syncer->alive ||
-            is_excused(world, learner) || world->conns[now.conn]->epoch != syncer->epoch ||
+            is_saturated(world, learner) || world->conns[now.conn]->epoch != syncer->epoch ||
             world->conns[now.conn]->member == SY_NO_MEMBER) {
             *last = now;
             continue;

@@ -203,6 +203,7 @@ static void on_control(struct sim_world *world, uint32_t c, const struct dl_wire
     } else if (message->type == DL_WIRE_MARKER) {
         sy_core_on_marker(syncer->core, world->now_ns, member, &message->as.marker);
     } else if (message->type == DL_WIRE_PUSH_NONE) {
+        sim_liveness_on_push_none(world, conn->learner, message->as.push_none.fragment);
         sy_core_on_push_none(syncer->core, world->now_ns, member, &message->as.push_none);
     } else if (message->type == DL_WIRE_LEASE_REQUEST) {
         sy_core_on_lease_request(syncer->core, world->now_ns, member, &message->as.lease_request);
