@@ -30,7 +30,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     bool is_client = fuzz_below(&in, 2) == 0;
     struct sy_bond *bond = sy_bond_new(is_client);
     int fds[MEMBERS][2];
-    size_t total = 0, room = 1 + fuzz_below(&in, 256);
+    size_t total = 0, written = 0, room = 1 + fuzz_below(&in, 256);
     for (int i = 0; i < MEMBERS; i++) {
         FUZZ_CHECK(bond != NULL && socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, fds[i]) == 0);
         FUZZ_CHECK(sy_bond_add(bond, (struct dl_stream){.fd = fds[i][0]}, mask, 0));
@@ -45,6 +45,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
             frame[used++] = (uint8_t)fuzz_number(&in, 1);
         }
         (void)send(fd, frame, used, MSG_NOSIGNAL);
+        written += used;
         (void)read_all(bond, room, &total);
     }
     for (int i = 0; i < MEMBERS; i++) {
@@ -57,7 +58,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         (void)!sy_bond_write(bond, mask, sizeof mask, &sent, &err);
         FUZZ_CHECK(sy_bond_write(bond, mask, sizeof mask, &sent, &err) == DL_ENET);
     }
-    FUZZ_CHECK(total <= size);
+    FUZZ_CHECK(total <= written);
     sy_bond_free(bond);
     return 0;
 }
