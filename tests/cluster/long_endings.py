@@ -23,7 +23,7 @@ def finish_and_expire(namespace: Namespace) -> None:
     volume = volume_of(namespace, f"state-{JOB}-syncer-0")
     patch(namespace, training={"tokenBudget": progress(namespace, "tokens") + 10000}, ttlSecondsAfterFinished=0)
     wait("the TTL deletes the job", 240, lambda: not namespace.job(JOB))
-    check("Succeeded" in [event[0] for event in namespace.events(JOB)], "the job did not succeed")
+    wait("the event of its success", 60, lambda: "Succeeded" in [event[0] for event in namespace.events(JOB)])
     check(output_of(namespace) == weights_in([volume]), "the claim lacks the final weights")
 
 

@@ -58,7 +58,7 @@ def scripts_are_evaluated_and_limited():
             check(submit.wait(stretched(300)) == 0, submit.said())
             check("learner 0 was stopped in its work after training" in submit.said(), submit.said())
         check((me.folder / f"runs/{JOB}/final/lineage.json").exists(), "there are no weights")
-        check("ScriptUnfinished" in namespace.kubectl("get", "events").stdout, "there is no warning event")
+        wait("the warning event", 60, lambda: "ScriptUnfinished" in namespace.kubectl("get", "events").stdout)
 
 
 if __name__ == "__main__":

@@ -128,8 +128,8 @@ def failures_heal() -> None:
         claims_grow(namespace)
         wait("the learner moves to the healthy node", 120, lambda: any(
             pod["spec"]["nodeName"] == NODES[0] for pod in namespace.running("bad-node").values()), every=1)
-        check(any(reason == "NodeAvoided" and NODES[1] in note for reason, note, _ in namespace.events("bad-node")),
-              "no event names the bad node")
+        wait("an event names the bad node", 60, lambda: any(
+            reason == "NodeAvoided" and NODES[1] in note for reason, note, _ in namespace.events("bad-node")))
 
 
 if __name__ == "__main__":

@@ -97,7 +97,7 @@ def a_custom_trainer_fails_resumes_and_outlives_its_ttl():
         patch(namespace, learners={"pools": custom_pools()}, training=budget, ttlSecondsAfterFinished=0)
         check(restored_tokens(namespace) >= tokens, "the job did not resume from its state")
         wait("the TTL deletes the job", 180, lambda: not namespace.job(JOB), every=1)
-        check("Succeeded" in [event[0] for event in namespace.events(JOB)], "the job did not succeed")
+        wait("the event of its success", 60, lambda: "Succeeded" in [event[0] for event in namespace.events(JOB)])
         check(output_of(namespace) == weights_in(volumes) != failed, "the claim lacks the final weights")
 
 
