@@ -91,6 +91,7 @@ static void follow_progress(struct op_supervisor *s)
     }
     progress.result = DL_MAX(progress.result, s->outcome->progress.result); /* A restarted syncer has forgotten it. */
     progress.finishing = progress.finishing || s->watch->view->progress >= 1;
+    progress.heard_ns = op_poller_heard_ns(s->poller);
     op_local_outcome_set_progress(s, &progress);
 }
 

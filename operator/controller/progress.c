@@ -327,6 +327,7 @@ void op_progress_read(struct op_job *job, const struct op_bucket *bucket, int64_
     }
     *out = (struct op_progress){.result = DL_STOP_SUCCEEDED,
                                 .fragments = job->progress->fragments,
+                                .heard_ns = job->progress->heard_ns,
                                 .keeping = job->progress->keeping,
                                 .is_keeping_unknown = awaits_first_answer(job, bucket)};
     bool has_state = job->progress->has_started_syncers && job->has_bucket;

@@ -498,6 +498,11 @@ const struct dl_job_status *op_poller_view(const struct op_poller *poller, uint3
     return op_poll_view(poller->poll, index, ages ? now_ns - OP_POLLER_FRESH_NS : OP_POLL_ANY_TIME);
 }
 
+int64_t op_poller_heard_ns(const struct op_poller *poller)
+{
+    return op_poll_heard_ns(poller->poll);
+}
+
 const char *op_poller_error(const struct op_poller *poller, uint32_t index)
 {
     return op_poll_error(poller->poll, index);

@@ -64,6 +64,7 @@ void op_poller_wait(struct op_poller *poller, struct curl_waitfd *fds, unsigned 
  * turn. */
 const struct dl_job_status *op_poller_view(const struct op_poller *poller, uint32_t shard, int64_t now_ns,
                                            bool even_old);
+int64_t op_poller_heard_ns(const struct op_poller *poller); /* The last answer of any shard; 0: none. */
 
 /* The result of a remote job, or DL_STATUS_RESULT_NONE. Shards exit one by one, so the result of those that were heard
  * also stands for those that are gone. */

@@ -306,6 +306,7 @@ struct op_progress {
     bool is_keeping_unknown; /* The syncers may keep artifacts, and their first answer is still to come. */
     bool stopped;            /* Some shard has ended on request. */
     uint32_t fragments;      /* 0: unknown. */
+    int64_t heard_ns;        /* When a syncer last answered, on any clock. The planner only looks for changes. */
 };
 
 enum op_reason {

@@ -77,6 +77,8 @@ static void count_end(struct op_planner *planner, struct op_slot *slot, const st
     op_slot_on_end(slot);
     op_backoff_on_stopped(slot, is_failed_start ? ended : NULL);
     slot->seen.last_code = end == OP_END_EXIT || end == OP_END_SIGNAL ? code : -1;
+    slot->seen.ended_ns = planner->now_ns;
+    slot->seen.heard_ns = planner->progress->heard_ns;
     if (end != OP_END_EXIT || code != DL_EXIT_OK) {
         op_planner_note_unfinished(planner, slot, false);
     }

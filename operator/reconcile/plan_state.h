@@ -39,6 +39,8 @@ struct op_slot_seen {
     uint32_t alive;    /* Observed instances of any incarnation that are pending, starting, running or terminating. */
     uint32_t restarts; /* Restarts in place of the newest incarnation that have been dealt with. */
     int last_code;     /* Exit code of the last end; -1 for a disruption. */
+    int64_t ended_ns;  /* When that end was observed; 0: this planner has seen none. */
+    int64_t heard_ns;  /* As in op_progress, at that time. */
 };
 
 struct op_slot_backoff {

@@ -148,6 +148,16 @@ static bool is_exported(const struct op_planner *planner)
            slot->seen.last_code == DL_EXIT_OK;
 }
 
+/* An evaluator script that exits with 0 may have heard of the job's end first, which the syncers' next answer shows.
+ * Its replacement would then have nothing to evaluate, and be reported as unfinished. */
+static bool awaits_answer(struct op_planner *planner, const struct op_slot *slot)
+{
+    const struct op_limits *limits = &planner->wanted->limits;
+    return limits->linger_ns > 0 && slot->seen.ended_ns != 0 && slot->seen.last_code == DL_EXIT_OK &&
+           slot->seen.heard_ns == planner->progress->heard_ns &&
+           !op_planner_is_due(planner, slot->seen.ended_ns + limits->finish_ns);
+}
+
 static void run_evaluator(struct op_planner *planner, bool may_start)
 {
     struct op_slot *slot = &planner->evaluator;
@@ -159,7 +169,8 @@ static void run_evaluator(struct op_planner *planner, bool may_start)
     op_rollout_replace_idle(planner, slot);
     if (op_slot_is(slot, OP_SLOT_LEAVING) || op_slot_is(slot, OP_SLOT_GIVEN_UP)) {
         op_planner_ask_or_kill(planner, slot, slot->life.reason);
-    } else if (may_start && !planner->wanted->holds_evaluator && !is_exported(planner) && is_startable(planner, slot)) {
+    } else if (may_start && !planner->wanted->holds_evaluator && !is_exported(planner) && is_startable(planner, slot) &&
+               !awaits_answer(planner, slot)) {
         start(planner, slot);
     }
 }

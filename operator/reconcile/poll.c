@@ -73,6 +73,15 @@ uint32_t op_poll_count_heard(const struct op_poll *poll)
     return heard;
 }
 
+int64_t op_poll_heard_ns(const struct op_poll *poll)
+{
+    int64_t heard_ns = 0;
+    for (uint32_t i = 0; i < poll->count; i++) {
+        heard_ns = DL_MAX(heard_ns, poll->shards[i].heard_ns);
+    }
+    return heard_ns;
+}
+
 enum dl_rc op_poll_combine(const struct op_poll *poll, struct dl_job_status *out, struct dl_err *err)
 {
     const struct dl_job_status *views[DL_SPEC_SHARDS_MAX] = {NULL};

@@ -24,6 +24,7 @@ const char *op_poll_error(const struct op_poll *poll, uint32_t shard);
 /* The shard's last status, or NULL if it has given none since that time. Borrowed until the next answer. */
 const struct dl_job_status *op_poll_view(const struct op_poll *poll, uint32_t shard, int64_t since_ns);
 uint32_t op_poll_count_heard(const struct op_poll *poll);
+int64_t op_poll_heard_ns(const struct op_poll *poll); /* The last answer of any shard; 0: none. */
 /* Combines the last status of every shard, as dl_status_combine does. */
 DL_MUST_CHECK enum dl_rc op_poll_combine(const struct op_poll *poll, struct dl_job_status *out, struct dl_err *err);
 

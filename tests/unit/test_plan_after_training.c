@@ -103,7 +103,70 @@ static void test_pending_evaluator(void)
     expect_end(&w, &scripts[2], OP_END_DELETED, 0, "interrupted");
 }
 
+/* The evaluator ends while the job seems to train, and the syncers then stay silent for `silence_ns`. */
+static void end_evaluator(struct world *w, int64_t linger_ns, enum op_end end, int code, int64_t silence_ns)
+{
+    world_init(w, 1, 1, 4);
+    w->wanted.limits.linger_ns = linger_ns;
+    w->wanted.evaluator_is_optional = true;
+    world_step(w);
+    w->progress.heard_ns = w->now;
+    world_step(w);
+    world_end(w, OP_EVALUATOR, 0, end, code);
+    world_step(w);
+    w->now += silence_ns;
+    world_step(w);
+}
+
+static void hear(struct world *w, int result)
+{
+    w->progress.heard_ns = w->now;
+    w->progress.result = result;
+    world_step(w);
+}
+
+static void test_evaluator_hears_first(void)
+{
+    struct world w;
+    for (int64_t silence_ns = S; silence_ns < test_limits().finish_ns; silence_ns += S) {
+        end_evaluator(&w, LIMIT, OP_END_EXIT, 0, silence_ns);
+        hear(&w, 0);
+        CU_ASSERT_PTR_NULL(world_find(&w, OP_EVALUATOR, 0));
+        world_end(&w, OP_SYNCER, 0, OP_END_EXIT, 0);
+        expect_end(&w, &scripts[0], OP_END_EXIT, 0, NULL);
+    }
+    end_evaluator(&w, LIMIT, OP_END_EXIT, 0, 2 * S);
+    hear(&w, 0);
+    world_end(&w, OP_SYNCER, 0, OP_END_EXIT, 0);
+    expect_limit(&w, &scripts[0]);
+}
+
+static void expect_replaced(struct world *w)
+{
+    CU_ASSERT_EQUAL(world_get(w, OP_EVALUATOR, 0)->incarnation, 2);
+    world_release(w);
+}
+
+static void test_evaluator_is_replaced(void)
+{
+    struct world w;
+    end_evaluator(&w, LIMIT, OP_END_EXIT, 0, 2 * S);
+    CU_ASSERT(w.plan.next_ns <= w.now - 2 * S + test_limits().finish_ns);
+    hear(&w, -1);
+    expect_replaced(&w);
+    end_evaluator(&w, LIMIT, OP_END_EXIT, 0, test_limits().finish_ns);
+    expect_replaced(&w);
+    end_evaluator(&w, 0, OP_END_EXIT, 0, 2 * S);
+    expect_replaced(&w);
+    for (enum op_end end = OP_END_EXIT; end <= OP_END_DELETED; end++) {
+        end_evaluator(&w, LIMIT, end, 1, 2 * S);
+        expect_replaced(&w);
+    }
+}
+
 UNIT_MAIN("plan_after_training", {"every end but a clean exit is reported", test_every_end},
           {"a script is stopped at the limit, and reported", test_limit},
           {"the first rank may work after the other pods have ended", test_first_rank_works_alone},
-          {"an evaluator without a node does not delay the end", test_pending_evaluator})
+          {"an evaluator without a node does not delay the end", test_pending_evaluator},
+          {"an evaluator that exits before the end is known has finished", test_evaluator_hears_first},
+          {"otherwise it is replaced, also while the syncers are silent", test_evaluator_is_replaced})
