@@ -7,8 +7,8 @@
  * loop's thread.
  *
  * What is tried again, within the deadline: for all requests 429 and 503 with Retry-After, a refused connection, a
- * 401 once (after new credentials); for GET, PUT, DELETE, apply and other repeatable requests also broken
- * connections and 5xx. A POST or a JSON patch whose fate is unknown is not repeated: the caller reads again
+ * failure to send, a 401 once (after new credentials); for GET, PUT, DELETE, apply and other repeatable requests also
+ * broken connections and 5xx. A POST or a JSON patch whose fate is unknown is not repeated: the caller reads again
  * (level-triggered). */
 #ifndef OP_KUBE_CLIENT_H
 #define OP_KUBE_CLIENT_H

@@ -158,6 +158,11 @@ bool op_call_may_retry(const struct op_call *call, const struct op_result *resul
     if (request->is_once || request->stream != NULL || call->is_foreign) {
         return false;
     }
+    if (result->transport == CURLE_SEND_ERROR) {
+        /* The request is incomplete, or libcurl has repeated it on kept connections that were all closed, and has given
+         * up after five. The API server closes them after 90 idle seconds, and libcurl 7 notices only on use. */
+        return true;
+    }
     if (result->transport != 0) {
         return was_not_sent((CURLcode)result->transport)
                    ? result->rc == DL_ENET

@@ -242,6 +242,36 @@ static void test_one_connection_is_reused(void)
     rig_stop(&rig);
 }
 
+static int connections_after_burst(struct rig *rig, int requests)
+{
+    struct op_ref ref = RIG_POD("x");
+    for (int i = 0; i < requests; i++) {
+        CU_ASSERT_EQUAL(op_api_get(rig->client, &ref, (struct op_reply_to){NULL, NULL, NULL}, NULL), DL_OK);
+    }
+    CU_ASSERT_TRUE(RIG_UNTIL(rig, op_client_pending(rig->client) == 0));
+    return (int)fake_api_connections(rig->api);
+}
+
+/* The server has closed all kept connections, which the client notices only when it uses one. */
+static void test_closed_connections(void)
+{
+    static const struct op_resource *const resources[] = {&op_res_pods, &op_res_events};
+    for (int kept = 1; kept <= 16; kept += 5) {
+        for (size_t i = 0; i < DL_COUNT_OF(resources); i++) {
+            struct rig rig;
+            struct rig_answer answer;
+            struct op_ref ref = {.resource = resources[i], .namespace = "a", .name = "x"};
+            rig_start(&rig);
+            CU_ASSERT_TRUE(RIG_UNTIL(&rig, connections_after_burst(&rig, kept) == kept));
+            fake_api_fault(rig.api, (struct fake_fault){.kind = FAKE_CLOSE, .times = kept});
+            CU_ASSERT_EQUAL(op_api_create(rig.client, &ref, RIG_POD_TEXT, rig_to(&answer), NULL), DL_OK);
+            CU_ASSERT_TRUE(RIG_UNTIL(&rig, answer.calls > 0));
+            CU_ASSERT_EQUAL(answer.status, 201);
+            rig_stop(&rig);
+        }
+    }
+}
+
 static void test_bounds_and_rate(void)
 {
     struct rig rig;
@@ -420,6 +450,6 @@ UNIT_MAIN("kube_client", {"verbs", test_verbs},
           {"empty names are refused", test_refuses_empty_names}, {"every status", test_every_status},
           {"retries by cause", test_retries_by_cause}, {"transport failures", test_transport_failures},
           {"server down", test_server_down_then_up}, {"connections are reused", test_one_connection_is_reused},
-          {"bounds and rate", test_bounds_and_rate}, {"events give way", test_background_gives_way},
-          {"cancel", test_cancel}, {"guard", test_guard}, {"fetch and proxy", test_fetch_and_proxy},
-          {"metrics", test_metrics})
+          {"closed connections", test_closed_connections}, {"bounds and rate", test_bounds_and_rate},
+          {"events give way", test_background_gives_way}, {"cancel", test_cancel}, {"guard", test_guard},
+          {"fetch and proxy", test_fetch_and_proxy}, {"metrics", test_metrics})
