@@ -312,8 +312,9 @@ def cost(figure: Figures) -> list[str]:
             ["The syncer's CPU time per stored result, with 4,000 small files (mean of three runs)",
              f"{figure('results_growth'):.0f} µs, {figure('results_growth', 'ratio'):.2f} of that with 400"],
             ["Merged share of 1,000 learners of 24 k parameters", percent(figure("cost_merged_1000"), 1)]]),
-        "The first two rows are means of three seeds with the 68 k-parameter model, whose jobs filled both cores. The "
-        "slow disk costs loss because it prevents the frequent merges of the sync warm-up. "
+        "The first two rows are means of three seeds with the 68 k-parameter model, whose jobs filled both cores. "
+        "With idle cores, the sync warm-up merges more often, and the saving falls by a fifth or more. The "
+        "slow disk costs loss because it prevents those frequent merges. "
         "The others are single runs with learners that sleep. "
         + figure.source("cost")]
 
