@@ -291,7 +291,7 @@ def sizing(figure: Figures) -> list[str]:
                for step in ("default", "nesterov") for shards, label in ((1, "one shard"), (4, "four shards")))),
         "In parentheses is the size that the operator provides by default, as a multiple of the peak. "
         "Neither counts a script's results, logs and optimizer state. "
-        "Each row is one run on a busy machine, until 12 checkpoints are kept. Memory is read after ten intervals with "
+        "Each row is one run, until 12 checkpoints are kept. Memory is read after ten intervals with "
         "four learners. It includes mirrors with Nesterov; with the default step, those for slow links come on top."]
 
 
