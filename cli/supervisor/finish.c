@@ -123,11 +123,10 @@ static bool needs_export(const struct op_supervisor *s)
 {
     bool has_succeeded = s->plan.phase == OP_JOB_SUCCEEDED; /* A short run succeeds before a poll sees a learner. */
     bool was_killed = s->demand->wanted.wish == OP_WISH_KILL;
-    if (s->options->trainer != NULL) {
-        return has_succeeded || (s->demand->has_any_joined && !was_killed);
-    }
-    bool has_stopped = s->plan.phase == OP_JOB_STOPPED && !was_killed && s->watch->view->status.tokens > 0;
-    return (has_succeeded || has_stopped) && s->demand->wanted.evaluator;
+    bool has_script = s->options->trainer != NULL;
+    bool has_work =
+        has_script ? s->demand->has_any_joined : s->plan.phase == OP_JOB_STOPPED && s->watch->view->status.tokens > 0;
+    return (has_script || s->demand->wanted.evaluator) && (has_succeeded || (has_work && !was_killed));
 }
 
 static bool export_weights(const struct op_supervisor *s)
