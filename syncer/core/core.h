@@ -290,9 +290,9 @@ void sy_core_on_delta(struct sy_core *core, uint32_t fragment, enum dl_codec cod
 uint32_t sy_core_deltas_kept(const struct sy_core *core, uint32_t fragment);
 /* Call before sy_core_on_committed with the norms that the merge has measured. */
 void sy_core_on_squares(struct sy_core *core, uint32_t fragment, struct sy_squares squares);
-/* Names the newest checkpoint of at most sy_core_view.good_tokens, for the message of a model that has gone bad.
- * NULL: it is not known yet, and the job does not fail for its model meanwhile. */
+/* Names the newest checkpoint of at most sy_core_view.good_tokens, for the message of a model that has gone bad. */
 #define SY_CORE_CHECKPOINT_MAX 32
+/* `id` is NULL while that checkpoint is not known yet. Meanwhile a hopeless model does not end the job early. */
 void sy_core_set_good_checkpoint(struct sy_core *core, const char *id);
 /* Measurements of the syncer's own disk and CPU (load.h). */
 void sy_core_on_write(struct sy_core *core, uint64_t bytes, int64_t ns);

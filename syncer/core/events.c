@@ -135,7 +135,8 @@ void sy_core_on_cpu(struct sy_core *core, struct sy_cpu_use use)
 void sy_core_set_good_checkpoint(struct sy_core *core, const char *id)
 {
     snprintf(core->losses.good_checkpoint, sizeof core->losses.good_checkpoint, "%s", id != NULL ? id : "");
-    core->losses.is_good_outdated = id == NULL;
+    core->losses.is_good_unknown = id == NULL;
+    core->losses.is_good_outdated = false;
 }
 
 void sy_core_on_committed(struct sy_core *core, int64_t now_ns, uint32_t fragment, int64_t merge_ns, int64_t commit_ns)

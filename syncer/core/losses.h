@@ -24,7 +24,8 @@ struct sy_losses {
     bool is_hopeless;                  /* The trial is over. */
     bool is_restrained, has_collapsed; /* As the log has last said. */
     char good_checkpoint[SY_CORE_CHECKPOINT_MAX];
-    bool is_good_outdated; /* Not known yet, or a learner was blamed since, which may date the damage earlier. */
+    bool is_good_outdated; /* A learner was blamed since it was set, which may date the damage earlier. */
+    bool is_good_unknown;  /* The bucket may have a good checkpoint, but has not been listed yet. */
     bool is_blame_untold;  /* The log has yet to name that learner. */
 };
 

@@ -10,8 +10,6 @@
 #include "syncer/server/fragments.h"
 #include "syncer/server/totals.h"
 
-#define LISTING_PATIENCE_NS (300 * DL_NS_PER_SECOND)
-
 static struct sy_training training_of(const struct sy_server *server, const struct sy_core_view *view)
 {
     struct sy_core_totals totals;
@@ -82,9 +80,7 @@ void sy_checkpoints_judge(struct sy_server *server, const struct sy_core_view *v
     if (good != 0) {
         sy_checkpoint_id_text(good, id);
     }
-    /* After a failover, only the bucket has earlier checkpoints. Commands find them once this process has listed it. */
-    bool awaits_listing = good == 0 && server->spec->bucket.url[0] != 0 && all->listings == 0 &&
-                          server->now_ns - server->started_ns < LISTING_PATIENCE_NS;
+    bool awaits_listing = good == 0 && all->listings == 0 && server->now_ns < all->listing_due_ns;
     sy_core_set_good_checkpoint(server->core, awaits_listing ? NULL : id);
 }
 

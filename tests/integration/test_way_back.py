@@ -203,6 +203,33 @@ def test_the_same_for_another_shard(build):
     test_a_rollback_after_a_failover_comes_from_the_bucket(build, shard=1)
 
 
+def diverge(e):
+    """Trains at a ruinous rate until the syncer has ended, or should long have. Returns whether it has."""
+    e.signal("learner-0", signal.SIGTERM)
+    e.wait_exit("learner-0", 60, None)
+    e.job["spec"]["training"]["innerOptimizer"] = {"learningRate": 10, "warmupSteps": 0, "decaySteps": 10**6}
+    e.job_file.write_text(json.dumps(e.job))
+    goal = e.status()["round"] + 300  # A divergence ends a job after 16 syncs of its 4 fragments.
+    e.start_learner(0, extra=("--settings", "manifest", "--step-seconds", 0.01))
+    e.wait(lambda: e.processes["syncer-0"].poll() is not None or e.status()["round"] > goal, 180, "the divergence")
+    return "the job is to end" in e.log("syncer-0")
+
+
+def test_a_job_that_diverges_after_a_restart_fails_at_once(build):
+    """The volume has the list of the bucket's checkpoints already, so no new listing changes that list."""
+    with folder_bucket.running_job(build, "lsf", "true") as e:
+        e.wait(lambda: e.status()["round"] > 100, 120, "some training")
+        e.wait((e.folder / "state-0/bucket-checkpoints.json").exists, 60, "the listing")
+        e.signal("syncer-0", signal.SIGKILL)
+        e.wait_exit("syncer-0", 60, None)
+        with mock.patch.dict(os.environ, folder_bucket.variables(e.folder / "store")):
+            e.start_syncer(timeout=120)
+        restarted = e.status()["round"]
+        e.wait(lambda: e.status()["round"] > restarted + 8, 120, "training after the restart")
+        check(diverge(e), "the diverged job trains on")
+        e.wait_exit("syncer-0", 120, 1)
+
+
 def test_a_job_that_diverges_after_a_failover_first_lists_its_bucket(build):
     """The new syncer has no checkpoint of its own, and its bucket is slow to answer."""
     # The listings for the restore at the syncer's start are let through.
@@ -210,9 +237,6 @@ def test_a_job_that_diverges_after_a_failover_first_lists_its_bucket(build):
     with folder_bucket.running_job(build, "lsf", hold, ["DILOCO_TERMS=0"]) as e:
         def checkpoints():
             return json.loads(e.get("/checkpoints"))["checkpoints"]
-
-        def has_trained_on():
-            return e.processes["syncer-0"].poll() is not None or e.status()["round"] > goal
 
         e.wait(lambda: e.status()["round"] > 100, 120, "some training")
         e.post("/checkpoint?name=before")
@@ -228,13 +252,7 @@ def test_a_job_that_diverges_after_a_failover_first_lists_its_bucket(build):
         with mock.patch.dict(os.environ, variables, DILOCO_TERMS="1", DILOCO_STATE_MARKER=f"{e.folder}/had-0"):
             e.start_syncer(timeout=120)
         e.wait(lambda: "failed over" in e.log("syncer-0"), 120, "the takeover")
-        e.signal("learner-0", signal.SIGTERM)
-        e.wait_exit("learner-0", 60, None)
-        e.job["spec"]["training"]["innerOptimizer"] = {"learningRate": 10, "warmupSteps": 0, "decaySteps": 10**6}
-        e.job_file.write_text(json.dumps(e.job))
-        goal = e.status()["round"] + 300  # A divergence ends a job after 16 syncs of its 4 fragments.
-        e.start_learner(0, extra=("--settings", "manifest", "--step-seconds", 0.01))
-        e.wait(has_trained_on, 180, "the divergence")
+        diverge(e)
         (e.folder / "hold").unlink()
         e.wait_exit("syncer-0", 120, 1)
         check("no checkpoint is older" not in e.log("syncer-0").split("the job is to end")[-1], "wrong advice")

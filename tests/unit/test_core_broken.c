@@ -484,6 +484,16 @@ static void test_the_blame_names_no_checkpoint_that_was_judged_before_it(void)
     rig_free(job.rig);
 }
 
+static void test_the_blame_does_not_wait_for_the_list_of_checkpoints(void)
+{
+    struct job job = start(2, 8);
+    train(&job, wrong_data, ONSET + 20 * INTERVAL);
+    sy_core_set_good_checkpoint(job.rig->core, NULL);
+    CU_ASSERT(says(&job, DL_DEGRADED_WORSE, "learner 0 " DL_WARNING_PULLED));
+    CU_ASSERT(succeeds_with_blame(&job, wrong_data));
+    rig_free(job.rig);
+}
+
 static void test_the_blame_outlasts_a_restart_but_no_rollback_or_new_data(void)
 {
     enum { RESTART, ROLLBACK, NEW_DATA };
@@ -548,6 +558,8 @@ UNIT_MAIN("core_broken",
           {"a job that succeeds in doubt names the suspect", test_a_job_that_succeeds_in_doubt_names_the_suspect},
           {"the blame names no checkpoint that was judged before it",
            test_the_blame_names_no_checkpoint_that_was_judged_before_it},
+          {"the blame does not wait for the list of checkpoints",
+           test_the_blame_does_not_wait_for_the_list_of_checkpoints},
           {"the blame outlasts a restart, but no rollback or new data",
            test_the_blame_outlasts_a_restart_but_no_rollback_or_new_data},
           {"only learners that train show a weight", test_only_learners_that_train_show_a_weight})

@@ -75,6 +75,31 @@ static void test_a_job_stops_when_restarts_do_not_help(void)
     rig_free(rig);
 }
 
+static void test_the_failure_waits_until_the_good_checkpoint_is_known(void)
+{
+    for (int reaches_budget = 0; reaches_budget <= 1; reaches_budget++) {
+        struct rig *rig = start(2);
+        train(rig, 100, 0);
+        sy_core_set_good_checkpoint(rig->core, NULL);
+        for (uint32_t i = 0; i < 4; i++) {
+            train(rig, 20, 3);
+            restart(rig, i % 2);
+        }
+        CU_ASSERT_EQUAL(rig_view(rig).phase, SY_TRAINING);
+        CU_ASSERT_PTR_NOT_NULL(strstr(rig_view(rig).warning, "the model gives NaN"));
+        if (reaches_budget) {
+            rig->spec->training.token_budget = rig_view(rig).tokens;
+            train(rig, 5000, 3);
+            CU_ASSERT(rig_view(rig).phase == SY_ENDED && rig_view(rig).stop_result == DL_STOP_FAILED);
+        } else {
+            sy_core_set_good_checkpoint(rig->core, "1.17");
+            train(rig, 20, 3);
+            CU_ASSERT(has_failed_with_nan(rig));
+        }
+        rig_free(rig);
+    }
+}
+
 static void test_a_job_that_ends_with_nan_has_failed(void)
 {
     struct rig *rig = start(2);
@@ -128,6 +153,8 @@ static void test_a_stranger_fails_no_open_job(void)
 }
 
 UNIT_MAIN("core_nans", {"a job stops when restarts do not help", test_a_job_stops_when_restarts_do_not_help},
+          {"the failure waits until the good checkpoint is known",
+           test_the_failure_waits_until_the_good_checkpoint_is_known},
           {"a job that ends with NaN has failed", test_a_job_that_ends_with_nan_has_failed},
           {"faulty learners fail no job", test_faulty_learners_fail_no_job},
           {"a lone faulty learner fails no job", test_a_faulty_learner_fails_no_job_while_the_others_are_away},
