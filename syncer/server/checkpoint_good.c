@@ -80,7 +80,7 @@ void sy_checkpoints_judge(struct sy_server *server, const struct sy_core_view *v
     if (good != 0) {
         sy_checkpoint_id_text(good, id);
     }
-    bool awaits_listing = good == 0 && all->listings == 0 && server->now_ns < all->listing_due_ns;
+    bool awaits_listing = good == 0 && server->epoch > 1 && all->listings == 0 && server->now_ns < all->listing_due_ns;
     sy_core_set_good_checkpoint(server->core, awaits_listing ? NULL : id);
 }
 

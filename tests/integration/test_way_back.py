@@ -17,6 +17,8 @@ from test_failover import query
 from test_run import PACED, Run
 
 SOUND, RUINOUS = 0.01, 0.6
+# Holds the bucket's listings while the file `hold` exists, except those for the restore at a syncer's start.
+HOLD_LISTINGS = 'case "$*" in */checkpoints*) while [ -e hold ] && [ -e state-0/tape.db ]; do sleep 0.1; done ;; esac'
 
 
 class Job:
@@ -215,6 +217,21 @@ def diverge(e):
     return "the job is to end" in e.log("syncer-0")
 
 
+def test_a_new_job_that_diverges_does_not_wait_for_its_bucket(build):
+    job = manifest(TEXT, training={"tokenBudget": 10**9}, learners={"replicas": 1}, syncer={"checkpointSeconds": 0},
+                   bucket={"url": folder_bucket.URL})
+    with Ensemble(build, job) as e:
+        (e.folder / "hold").touch()
+        e.start_syncer(prefix=folder_bucket.prefix(e.folder, "lsf", f"(cd {e.folder} || exit; {HOLD_LISTINGS})"))
+        e.start_learner(0, extra=["--step-seconds", "0.02"])
+        e.wait(lambda: e.status()["round"] > 100, 120, "some training")
+        has_ended = diverge(e)
+        check(not (e.folder / "state-0/bucket-checkpoints.json").exists(), "the listing was not held")
+        (e.folder / "hold").unlink()
+        check(has_ended, "the diverged job trains on")
+        e.wait_exit("syncer-0", 120, 1)
+
+
 def test_a_job_that_diverges_after_a_restart_fails_at_once(build):
     """The volume has the list of the bucket's checkpoints already, so no new listing changes that list."""
     with folder_bucket.running_job(build, "lsf", "true") as e:
@@ -232,9 +249,7 @@ def test_a_job_that_diverges_after_a_restart_fails_at_once(build):
 
 def test_a_job_that_diverges_after_a_failover_first_lists_its_bucket(build):
     """The new syncer has no checkpoint of its own, and its bucket is slow to answer."""
-    # The listings for the restore at the syncer's start are let through.
-    hold = 'case "$*" in */checkpoints*) while [ -e hold ] && [ -e state-0/tape.db ]; do sleep 0.1; done ;; esac'
-    with folder_bucket.running_job(build, "lsf", hold, ["DILOCO_TERMS=0"]) as e:
+    with folder_bucket.running_job(build, "lsf", HOLD_LISTINGS, ["DILOCO_TERMS=0"]) as e:
         def checkpoints():
             return json.loads(e.get("/checkpoints"))["checkpoints"]
 
