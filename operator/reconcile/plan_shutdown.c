@@ -100,12 +100,16 @@ static void stop_worker(struct op_planner *planner, struct op_slot *slot, bool i
     }
 }
 
-/* An evaluator script that does not run when the job ends would wait for syncers that are gone. */
+/* An evaluator script that does not run when the job ends would wait for syncers that are gone. So would a built-in
+ * evaluator that was started again just before the job's failure was known. */
 static bool is_evaluator_idle(const struct op_planner *planner)
 {
     const struct op_slot *slot = &planner->evaluator;
-    return op_wanted_runs_scripts(planner->wanted) && slot->seen.current != NULL &&
-           (!op_slot_is(slot, OP_SLOT_WANTED) || slot->seen.current->state != OP_RUNNING);
+    if (!op_wanted_runs_scripts(planner->wanted)) {
+        return planner->ending.reason == OP_REASON_SYNCER_FAILED &&
+               op_slots_up(planner->syncers, planner->syncer_count) == 0;
+    }
+    return slot->seen.current != NULL && (!op_slot_is(slot, OP_SLOT_WANTED) || slot->seen.current->state != OP_RUNNING);
 }
 
 /* Whether the syncers have ended the job, and only stay for the scripts' artifacts. */

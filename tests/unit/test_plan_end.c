@@ -254,6 +254,26 @@ static void test_success_needs_the_export(void)
     }
 }
 
+/* After a success, the evaluator may still be exporting. After a failure, it may be waiting for the syncers. */
+static void test_a_failed_job_does_not_wait_for_its_evaluator(void)
+{
+    for (int result = DL_STOP_SUCCEEDED; result <= DL_STOP_FAILED; result++) {
+        struct world w;
+        world_init(&w, 2, 1, 4);
+        world_step(&w);
+        w.progress.result = result;
+        world_step(&w);
+        world_end(&w, OP_LEARNER, 0, OP_END_EXIT, 0);
+        for (uint32_t shard = 0; shard < 2; shard++) {
+            CU_ASSERT_EQUAL(world_get(&w, OP_EVALUATOR, 0)->state, OP_RUNNING);
+            world_end(&w, OP_SYNCER, shard, OP_END_EXIT, 0);
+            world_step(&w);
+        }
+        CU_ASSERT_EQUAL(world_get(&w, OP_EVALUATOR, 0)->state, result == DL_STOP_FAILED ? OP_TERMINATING : OP_RUNNING);
+        world_release(&w);
+    }
+}
+
 static void test_suspend_and_resume(void)
 {
     struct world w;
@@ -369,5 +389,6 @@ UNIT_MAIN("plan_end", {"a suspension waits for the upload", test_suspension_wait
           {"learners that never joined are asked soon", test_learners_that_never_joined_are_asked_soon},
           {"own trainers are asked soon when the job is stopped",
            test_own_trainers_are_asked_soon_when_the_job_is_stopped},
+          {"a failed job does not wait for its evaluator", test_a_failed_job_does_not_wait_for_its_evaluator},
           {"success needs the export", test_success_needs_the_export}, {"suspend and resume", test_suspend_and_resume},
           {"deadline after a resume", test_deadline_counts_from_the_newest_start})
