@@ -43,6 +43,11 @@ bool sy_divergence_has_collapsed(const struct sy_divergence *state)
     return state->risen_syncs >= COLLAPSE_SYNCS;
 }
 
+bool sy_divergence_is_ruined(const struct sy_divergence *state)
+{
+    return sy_divergence_has_collapsed(state) && sy_loss_is_far_above(state->usual, state->first_loss);
+}
+
 /* Learners repair some of the damage between two merges, so the loss of a diverged model can dip below the first. */
 static bool has_exploded(const struct sy_divergence *state)
 {

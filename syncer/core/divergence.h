@@ -51,6 +51,8 @@ struct sy_divergence_trial { /* The time that a diverged model gets to recover. 
 void sy_divergence_observe(struct sy_divergence *state, const struct sy_divergence_merge *merge);
 bool sy_divergence_is_plain(const struct sy_divergence *state); /* The model has plainly diverged. */
 bool sy_divergence_has_collapsed(const struct sy_divergence *state);
+/* Whether the loss has stayed far above even the job's first for a long time, with or without an explosion. */
+bool sy_divergence_is_ruined(const struct sy_divergence *state);
 uint64_t sy_divergence_good_tokens(const struct sy_divergence *state); /* The weights trained well up to so many. */
 /* Call after each observation. Returns true once the model has plainly diverged for long, and does not improve. */
 bool sy_divergence_is_hopeless(const struct sy_divergence *state, uint32_t fragments,

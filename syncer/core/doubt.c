@@ -504,7 +504,9 @@ void sy_doubt_on_sync(struct sy_doubt *doubt, const double shares[DL_SPEC_LEARNE
         }
     }
     doubt->planned_syncs = (int16_t)(doubt->planned_syncs - (doubt->planned_syncs > 0) + (doubt->planned_syncs < 0));
-    find_suspects(doubt, shares);
+    if (!doubt->is_model_ruined || doubt->has_heavy_suspects) {
+        find_suspects(doubt, shares);
+    }
     doubt->has_heavy_suspects = doubt->has_heavy_suspects || census_of(doubt, shares).suspects_share >= HEAVY_SHARE;
 
     const struct census all = census_of(doubt, shares);
@@ -515,7 +517,8 @@ void sy_doubt_on_sync(struct sy_doubt *doubt, const double shares[DL_SPEC_LEARNE
     } else {
         doubt->trusted_syncs = (uint16_t)DL_MIN(doubt->trusted_syncs + 1, UINT16_MAX);
     }
-    if (doubt->doubt_syncs >= BLAME_SYNCS && doubt->doubt_syncs < RISEN_SYNCS / 2 && !doubt->has_heavy_suspects) {
+    if (doubt->doubt_syncs >= BLAME_SYNCS && doubt->doubt_syncs < RISEN_SYNCS / 2 && !doubt->has_heavy_suspects &&
+        !doubt->is_model_ruined) {
         suspect_the_unharmed(doubt, shares, all.witnesses);
     }
     age_suspects(doubt);

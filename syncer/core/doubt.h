@@ -60,7 +60,8 @@ struct sy_doubt {           /* All zero at first. */
     int16_t planned_syncs;  /* Counts towards 0 from a jump that all have shared, and has its sign. */
     uint8_t relapses;       /* Doubts that followed closely on another. */
     bool has_heavy_suspects;
-    uint64_t good_tokens;                        /* The job's tokens before the present suspects or doubt. */
+    bool is_model_ruined; /* The caller sets it before each sync. Such a model makes no new suspects. Not stored. */
+    uint64_t good_tokens; /* The job's tokens before the present suspects or doubt. */
     uint64_t sync_tokens[SY_DOUBT_NOTICE_SYNCS]; /* A ring of those at the last `syncs`. Neither is stored. */
     uint32_t syncs;
     float from, to; /* The witnesses' loss before the last doubt, and at its highest. */

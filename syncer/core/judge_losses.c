@@ -76,6 +76,7 @@ void sy_judge_losses(struct sy_core *core)
     if (is_data_changing(core)) {
         forget(core);
     } else {
+        doubt->is_model_ruined = sy_divergence_is_ruined(&core->losses.divergence);
         sy_doubt_on_sync(doubt, shares, core->claims.tokens);
     }
     log_changes(core, had_limits, had_blame);

@@ -471,6 +471,29 @@ static void test_a_job_that_succeeds_in_doubt_names_the_suspect(void)
     CU_ASSERT(unnamed > 0);
 }
 
+enum { LATER = 150 * INTERVAL }; /* The limits of a rise that all have shared are over by then. */
+
+/* At a ruinous rate, each learner's loss jumps at times of its own. */
+HABIT(ruined, step->loss = time < 0 ? 2 : time < LATER ? 30 : learner == 0 ? 90 : 30 + (float)(time - LATER) / 20)
+/* The job's first loss was far above the level that all learners return to. */
+HABIT(planned_rise_then_wrong_data, step->loss = time < -ONSET / 2 ? 10
+                                                 : time < 0        ? 2
+                                                 : time < LATER    ? 4
+                                                 : learner == 0    ? 12
+                                                                   : 4 + (float)(time - LATER) / 150)
+
+static void test_nobody_is_blamed_for_a_model_that_was_ruined_before(void)
+{
+    static const habit_fn habits[] = {ruined, planned_rise_then_wrong_data};
+    for (uint32_t i = 0; i < 3 * DL_COUNT_OF(habits); i++) {
+        struct job job = start(2 + i / 2, 8);
+        train(&job, habits[i % 2], ONSET + LATER + 20 * INTERVAL);
+        CU_ASSERT_EQUAL(succeeds_with_blame(&job, habits[i % 2]), habits[i % 2] != ruined);
+        CU_ASSERT(habits[i % 2] != ruined || says(&job, DL_DEGRADED_WORSE, "check the learning rate"));
+        rig_free(job.rig);
+    }
+}
+
 /* Blame dates the damage earlier, so the checkpoint that was good until then may be none. */
 static void test_the_blame_names_no_checkpoint_that_was_judged_before_it(void)
 {
@@ -539,27 +562,27 @@ static void test_only_learners_that_train_show_a_weight(void)
     rig_free(job.rig);
 }
 
-UNIT_MAIN("core_broken",
-          {"unequal schedules and batches keep their tokens", test_unequal_schedules_and_batches_keep_their_tokens},
-          {"a learner that moves nothing counts for nothing until it moves",
-           test_a_learner_that_moves_nothing_counts_for_nothing_until_it_moves},
-          {"an idle learner alone neither opens nor closes a round",
-           test_an_idle_learner_alone_neither_opens_nor_closes_a_round},
-          {"the job says when no optimizer steps, also after its end",
-           test_the_job_says_when_no_optimizer_steps_also_after_its_end},
-          {"a count that jumps is replaced and named", test_a_count_that_jumps_is_replaced_and_named},
-          {"a new process with a running total is not believed",
-           test_a_new_process_with_a_running_total_is_not_believed},
-          {"a restarted syncer believes no running total", test_a_restarted_syncer_believes_no_running_total},
-          {"healthy habits lose nothing and get no warning", test_healthy_habits_lose_nothing_and_get_no_warning},
-          {"a resized learner is believed", test_a_resized_learner_is_believed},
-          {"the others' losses bring limits and one warning, and take them back",
-           test_the_others_losses_bring_limits_and_one_warning_and_take_them_back},
-          {"a job that succeeds in doubt names the suspect", test_a_job_that_succeeds_in_doubt_names_the_suspect},
-          {"the blame names no checkpoint that was judged before it",
-           test_the_blame_names_no_checkpoint_that_was_judged_before_it},
-          {"the blame does not wait for the list of checkpoints",
-           test_the_blame_does_not_wait_for_the_list_of_checkpoints},
-          {"the blame outlasts a restart, but no rollback or new data",
-           test_the_blame_outlasts_a_restart_but_no_rollback_or_new_data},
-          {"only learners that train show a weight", test_only_learners_that_train_show_a_weight})
+UNIT_MAIN(
+    "core_broken",
+    {"unequal schedules and batches keep their tokens", test_unequal_schedules_and_batches_keep_their_tokens},
+    {"a learner that moves nothing counts for nothing until it moves",
+     test_a_learner_that_moves_nothing_counts_for_nothing_until_it_moves},
+    {"an idle learner alone neither opens nor closes a round",
+     test_an_idle_learner_alone_neither_opens_nor_closes_a_round},
+    {"the job says when no optimizer steps, also after its end",
+     test_the_job_says_when_no_optimizer_steps_also_after_its_end},
+    {"a count that jumps is replaced and named", test_a_count_that_jumps_is_replaced_and_named},
+    {"a new process with a running total is not believed", test_a_new_process_with_a_running_total_is_not_believed},
+    {"a restarted syncer believes no running total", test_a_restarted_syncer_believes_no_running_total},
+    {"healthy habits lose nothing and get no warning", test_healthy_habits_lose_nothing_and_get_no_warning},
+    {"a resized learner is believed", test_a_resized_learner_is_believed},
+    {"the others' losses bring limits and one warning, and take them back",
+     test_the_others_losses_bring_limits_and_one_warning_and_take_them_back},
+    {"a job that succeeds in doubt names the suspect", test_a_job_that_succeeds_in_doubt_names_the_suspect},
+    {"nobody is blamed for a model that was ruined before", test_nobody_is_blamed_for_a_model_that_was_ruined_before},
+    {"the blame names no checkpoint that was judged before it",
+     test_the_blame_names_no_checkpoint_that_was_judged_before_it},
+    {"the blame does not wait for the list of checkpoints", test_the_blame_does_not_wait_for_the_list_of_checkpoints},
+    {"the blame outlasts a restart, but no rollback or new data",
+     test_the_blame_outlasts_a_restart_but_no_rollback_or_new_data},
+    {"only learners that train show a weight", test_only_learners_that_train_show_a_weight})
