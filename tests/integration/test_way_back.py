@@ -158,10 +158,14 @@ def test_a_rollback_after_a_failover_comes_from_the_bucket(build, shard=0):
     with running(build, {"keep": 2}) as job:
         e = job.e
         job.await_checkpoints(2, "inBucket")
+        # Uploads skip more checkpoints on a slower machine, so the bound is what the bucket had before the damage.
+        uploaded = max(one["tokens"] for one in job.listed().values() if one["inBucket"])
+        e.wait(lambda: any(one["good"] and one["tokens"] >= uploaded for one in job.listed().values()), 60, "a verdict")
         sound_tokens = job.ruin()
         job.await_checkpoints(1, "inBucket")
         good = [id for id, one in job.listed().items() if one["good"] and one["inBucket"]][-1]
-        check(0.5 * sound_tokens < job.listed()[good]["tokens"] <= sound_tokens, f"{job.listed()}")
+        tokens = job.listed()[good]["tokens"]
+        check(uploaded <= tokens <= sound_tokens, f"{good} has {tokens} tokens, not {uploaded} to {sound_tokens}")
         expected = job.weights("--checkpoint", good)
         for one in range(2):  # What a rollback gives without the failover.
             shutil.copytree(job.bucket / good / f"shard-{one}-of-2", e.folder / f"control/state-{one}")
