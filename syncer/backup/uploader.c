@@ -148,6 +148,8 @@ static enum dl_rc refresh(struct sy_uploader *uploader, struct dl_err *err)
     struct dl_err retried; /* `prune` reports it, but comes only after the wait for the lease and an upload. */
     if (rc == DL_OK && sy_archive_learn(uploader->archive, &uploader->known, &retried) == DL_OK) {
         save_listing(uploader);
+    } else if (rc == DL_OK) { /* A first list that lacks the older checkpoints would pass for the whole one. */
+        is_listed = sy_known_is_listed(uploader->archive->state_dir);
     }
     rc = rc == DL_OK ? sy_writer_take(writer, err) : rc;
     rc = rc == DL_OK ? list_local(uploader, err) : rc;

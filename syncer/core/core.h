@@ -292,7 +292,7 @@ uint32_t sy_core_deltas_kept(const struct sy_core *core, uint32_t fragment);
 void sy_core_on_squares(struct sy_core *core, uint32_t fragment, struct sy_squares squares);
 /* Names the newest checkpoint of at most sy_core_view.good_tokens, for the message of a model that has gone bad. */
 #define SY_CORE_CHECKPOINT_MAX 32
-/* `id` is NULL while that checkpoint is not known yet. Meanwhile a hopeless model does not end the job early. */
+/* `id` is empty if there is none, and NULL if there may be one in a bucket that has not been listed yet. */
 void sy_core_set_good_checkpoint(struct sy_core *core, const char *id);
 /* Measurements of the syncer's own disk and CPU (load.h). */
 void sy_core_on_write(struct sy_core *core, uint64_t bytes, int64_t ns);

@@ -123,7 +123,7 @@ void sy_finish_check_model(struct sy_core *core)
 {
     char text[DL_WIRE_TEXT_MAX];
     if (!core->shard.finishing && !core->shard.draining && sy_losses_are_hopeless(&core->losses) &&
-        !core->losses.is_good_outdated && !core->losses.is_good_unknown) {
+        !core->losses.is_good_outdated) {
         sy_losses_failure_text(&core->losses, text, sizeof text);
         sy_finish_begin(core, DL_STOP_FAILED, text);
     }

@@ -105,13 +105,14 @@ bool sy_judge_blame_text(const struct sy_core *core, char *text, size_t size)
         snprintf(ids + strlen(ids), sizeof ids - strlen(ids), " and %u more", count - NAMED_MAX);
     }
     const char *checkpoint = core->losses.good_checkpoint;
-    snprintf(
-        text, size,
-        "learner%s %s " DL_WARNING_PULLED ": the others' loss rose from %.3g to %.3g. Check %s data; unless that is "
-        "intended, run `diloco ban RUN|ddj/JOB %u`%s%s%s",
-        count > 1 ? "s" : "", ids, (double)doubt->from, (double)doubt->to, count > 1 ? "their" : "its", first,
-        count > 1 ? " and so on" : "",
-        checkpoint[0] != 0 ? ", and `diloco rollback` to checkpoint " : ". No checkpoint is from before the damage",
-        checkpoint);
+    const char *way_back = core->losses.is_good_unknown ? ", and `diloco rollback` to `good` if the bucket has it"
+                           : checkpoint[0] != 0         ? ", and `diloco rollback` to checkpoint "
+                                                        : ". No checkpoint is from before the damage";
+    snprintf(text, size,
+             "learner%s %s " DL_WARNING_PULLED
+             ": the others' loss rose from %.3g to %.3g. Check %s data; unless that is "
+             "intended, run `diloco ban RUN|ddj/JOB %u`%s%s%s",
+             count > 1 ? "s" : "", ids, (double)doubt->from, (double)doubt->to, count > 1 ? "their" : "its", first,
+             count > 1 ? " and so on" : "", way_back, checkpoint);
     return true;
 }

@@ -129,7 +129,9 @@ uint64_t sy_losses_good_tokens(const struct sy_losses *losses)
 /* Followed by the checkpoint's id, which may be empty. */
 static const char *way_back(const struct sy_losses *losses)
 {
-    return losses->good_checkpoint[0] != 0 ? "roll back to checkpoint " : "start again: no checkpoint is older";
+    return losses->is_good_unknown           ? "roll back to `good` if the bucket has it"
+           : losses->good_checkpoint[0] != 0 ? "roll back to checkpoint "
+                                             : "start again: no checkpoint is older";
 }
 
 void sy_losses_text(const struct sy_losses *losses, char *text, size_t size)

@@ -18,6 +18,7 @@
 #include "common/text/options.h"
 #include "common/text/time_text.h"
 #include "common/version.h"
+#include "syncer/backup/listing.h"
 #include "syncer/export/at_rest.h"
 #include "syncer/export/fetch.h"
 #include "syncer/export/rollback.h"
@@ -57,6 +58,22 @@ static int usage(const char *text)
 {
     fprintf(stderr, "diloco-export: %s (--help lists all options)\n", text);
     return DL_EXIT_USAGE;
+}
+
+/* Shard 0 decides which checkpoints there are. */
+static bool lacks_listing(const struct sy_export_options *options)
+{
+    return options->dir_count > 0 && options->first_shard == 0 && sy_listing_is_missing(options->dirs[0]);
+}
+
+/* The volume's own checkpoints can be used without the bucket. */
+static void fetch_listing(const struct sy_export_options *options)
+{
+    struct dl_err err;
+    if (lacks_listing(options) && sy_listing_fetch(options->dirs[0], &err) != DL_OK) {
+        fprintf(stderr, "warning: the checkpoints from before the failover are unknown until the bucket answers: %s\n",
+                err.text);
+    }
 }
 
 static int list(const struct sy_export_options *options)
@@ -143,17 +160,21 @@ static int serve(const struct arguments *arguments)
     /* The operator's reader and a user's download may share a volume. Their host names are their pod names. */
     char host[HOST_NAME_MAX + 1] = "", name[sizeof host + sizeof "reader-"];
     snprintf(name, sizeof name, "reader-%s", gethostname(host, sizeof host) == 0 ? host : "");
+    atomic_bool is_listing = lacks_listing(&arguments->options);
     const struct sy_export_server_options options = {.listen = arguments->listen,
                                                      .state_dir = arguments->options.dirs[0],
                                                      .exports = arguments->exports,
                                                      .secret = arguments->secret,
                                                      .name = name,
-                                                     .shard = arguments->options.first_shard};
+                                                     .shard = arguments->options.first_shard,
+                                                     .is_listing = &is_listing};
     struct sy_export_server *server = NULL;
     struct dl_err err;
     if (sy_export_server_start(&options, &server, &err) != DL_OK) {
         return complain(&err);
     }
+    fetch_listing(&arguments->options); /* Clients expect an answer as soon as the pod runs. */
+    is_listing = false;
     while (!dl_stop_signal_is_pending() && !sy_export_server_is_idle(server)) {
         usleep(SERVE_POLL_US);
     }
@@ -322,6 +343,11 @@ int main(int argc, char **argv)
     }
     if (arguments.revoked != NULL) {
         return revoke_site(&arguments.options, arguments.revoked);
+    }
+    bool exports_newest = arguments.options.out != NULL && arguments.options.checkpoint == NULL;
+    /* The pod that makes a checkpoint has no credentials for the bucket. */
+    if (!exports_newest && arguments.name == NULL && arguments.listen == NULL) {
+        fetch_listing(&arguments.options);
     }
     if (arguments.name != NULL || arguments.removed != NULL) {
         return edit_checkpoints(&arguments);

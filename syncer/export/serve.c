@@ -125,6 +125,11 @@ static enum dl_rc open_session(const struct sy_export_server_options *options,
     if (slot->is_open && dl_now_ns() - slot->used_ns < ABANDONED_NS) {
         return dl_err_set(err, DL_ECONFLICT, "%d other exports are in progress: try again later", SESSIONS_MAX);
     }
+    bool has_weights = request->offset != SY_TRANSFER_NO_WEIGHTS, needs_list = request->name[0] != 0 || !has_weights;
+    if (needs_list && options->is_listing != NULL && *options->is_listing) {
+        snprintf(err->text, sizeof err->text, "listing the bucket's checkpoints");
+        return DL_AGAIN;
+    }
     close_session(slot);
     const struct sy_export_options lookup = {
         .dirs = {options->state_dir}, .dir_count = 1, .first_shard = options->shard, .checkpoint = request->name};
@@ -132,7 +137,7 @@ static enum dl_rc open_session(const struct sy_export_server_options *options,
     enum dl_rc rc = request->name[0] != 0 ? sy_export_find(&lookup, true, &found, err) : DL_OK;
     const struct sy_snapshot_options snapshot = {
         .state_dir = options->state_dir, .out = slot->folder, .checkpoint = found.id};
-    bool has_weights = request->offset != SY_TRANSFER_NO_WEIGHTS, is_local = found.volumes != 0;
+    bool is_local = found.volumes != 0;
     memcpy(slot->checkpoint, found.id_text, sizeof slot->checkpoint);
     char from[PATH_MAX], to[PATH_MAX];
     dl_path_join(options->state_dir, DL_ARTIFACTS_FOLDER, from);

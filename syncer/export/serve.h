@@ -5,6 +5,7 @@
 #ifndef SY_EXPORT_SERVE_H
 #define SY_EXPORT_SERVE_H
 
+#include <stdatomic.h>
 #include <stdbool.h>
 #include <stdint.h>
 
@@ -18,6 +19,8 @@ struct sy_export_server_options { /* The strings must outlive the server. */
     const char *name;    /* Keeps its snapshots apart from those of another server on the same folder. */
     const char *exports; /* If set, it serves the exports in this folder and has no state folder. */
     uint32_t shard;
+    /* While this is true, requests that need the list of checkpoints wait. NULL: they never do. */
+    const atomic_bool *is_listing;
 };
 
 /* The thread inherits the caller's signal mask. */

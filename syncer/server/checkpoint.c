@@ -22,14 +22,12 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/statvfs.h>
-#include <unistd.h>
 
 #include "common/array.h"
 #include "common/clock.h"
 #include "common/log.h"
 #include "common/mem.h"
 #include "common/merged_share.h"
-#include "common/os/folder.h"
 #include "common/tape_db.h"
 #include "syncer/server/checkpoint_state.h"
 #include "syncer/server/conn_state.h"
@@ -42,7 +40,6 @@
 #include "syncer/server/totals.h"
 
 #define UNSCHEDULED_GAP_NS (3600 * DL_NS_PER_SECOND) /* Without automatic checkpoints, the bucket lags after this. */
-#define LISTING_PATIENCE_NS (300 * DL_NS_PER_SECOND) /* An unreachable bucket keeps a diverged job running so long. */
 
 static enum dl_rc begin(struct sy_server *server, const char *name, enum sy_checkpoint_kind kind, uint64_t *id,
                         struct dl_err *err);
@@ -108,9 +105,8 @@ enum dl_rc sy_checkpoints_open(struct sy_server *server, struct dl_err *err)
     if (server->store == NULL) {
         return DL_OK;
     }
-    char path[PATH_MAX];
-    bool is_listed = access(dl_path_join(server->options->state_dir, SY_KNOWN_FILE, path), F_OK) == 0;
-    all->listing_due_ns = server->spec->bucket.url[0] == 0 || is_listed ? 0 : dl_now_ns() + LISTING_PATIENCE_NS;
+    all->lacks_listing = server->options->term > 0 && server->spec->bucket.url[0] != 0 &&
+                         !sy_known_is_listed(server->options->state_dir);
     struct sy_store_totals totals;
     enum dl_rc rc = read_list(server, err);
     rc = rc == DL_OK ? read_is_edited(server, &all->precedes_edit, err) : rc;

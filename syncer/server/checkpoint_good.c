@@ -46,6 +46,7 @@ static void read_bucket(struct sy_server *server)
         return;
     }
     all->listings = listings;
+    all->lacks_listing = false;
     sy_known_read_bucket(server->options->state_dir, &all->known);
     for (uint32_t i = all->known.count; i-- > 0;) {
         const struct sy_known_checkpoint *one = &all->known.items[i];
@@ -80,8 +81,7 @@ void sy_checkpoints_judge(struct sy_server *server, const struct sy_core_view *v
     if (good != 0) {
         sy_checkpoint_id_text(good, id);
     }
-    bool awaits_listing = good == 0 && server->epoch > 1 && all->listings == 0 && server->now_ns < all->listing_due_ns;
-    sy_core_set_good_checkpoint(server->core, awaits_listing ? NULL : id);
+    sy_core_set_good_checkpoint(server->core, good == 0 && all->lacks_listing ? NULL : id);
 }
 
 void sy_checkpoints_on_evaluation(struct sy_server *server)

@@ -21,7 +21,7 @@ struct sy_checkpoints {
     struct sy_known known;                               /* These, and those in the bucket. */
     uint64_t last_id;                                    /* The newest that was used. */
     uint64_t listings;                       /* The uploader's count when `known` got the bucket's checkpoints. */
-    int64_t listing_due_ns;                  /* Until when a failure waits for a new volume's first listing. */
+    bool lacks_listing;                      /* After a failover, the bucket has checkpoints that `known` lacks. */
     uint64_t requested_bytes;                /* What the requested ones take on the volume. */
     struct dl_wire_evaluation evaluation;    /* The last one that was seen, */
     uint64_t evaluated_rounds;               /* and the rounds when this process got it; 0: an earlier one did. */

@@ -2,6 +2,7 @@
 #include "syncer/store/known.h"
 
 #include <math.h>
+#include <unistd.h>
 
 #include "common/mem.h"
 #include "common/os/atomic_file.h"
@@ -30,6 +31,12 @@ static char *read_file(const char *dir)
     return dl_file_read(dl_path_join(dir, SY_KNOWN_FILE, path), DL_JSON_BYTES_MAX, &text, &size, &ignored) == DL_OK
                ? text
                : NULL;
+}
+
+bool sy_known_is_listed(const char *dir)
+{
+    char path[PATH_MAX];
+    return access(dl_path_join(dir, SY_KNOWN_FILE, path), F_OK) == 0;
 }
 
 /* What is known already is newer than the file. */

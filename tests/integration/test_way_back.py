@@ -26,6 +26,7 @@ class Job:
 
     def __init__(self, e):
         self.e, self.terms = e, [0, 0]
+        self.listing = e.folder / "state-0/bucket-checkpoints.json"
         self.bucket = e.folder / folder_bucket.JOB_FOLDER / "checkpoints"
 
     def start_shard(self, shard):
@@ -88,7 +89,7 @@ class Job:
         return tokens
 
     def tool(self, *arguments, code=0, shard=None):
-        folders = [f"--state-dir={self.e.folder}/state-{one}" for one in range(2) if shard in (None, one)]
+        folders = [f"--state-dir={self.e.folder}/state-{one}" for one in range(self.e.shards) if shard in (None, one)]
         place = [] if "--token-file" in arguments else folders + [f"--shard={shard}/2"] * (shard is not None)
         done = subprocess.run([self.e.bin / "diloco-export", *place, *arguments], capture_output=True, text=True,
                               timeout=stretched(120), check=False, cwd=self.e.folder)
@@ -234,6 +235,7 @@ def test_a_new_job_that_diverges_does_not_wait_for_its_bucket(build):
         (e.folder / "hold").unlink()
         check(has_ended, "the diverged job trains on")
         e.wait_exit("syncer-0", 120, 1)
+        check("start again: no checkpoint is older" in e.log("syncer-0"), "wrong advice")
 
 
 def test_a_job_that_diverges_after_a_restart_fails_at_once(build):
@@ -251,34 +253,75 @@ def test_a_job_that_diverges_after_a_restart_fails_at_once(build):
         e.wait_exit("syncer-0", 120, 1)
 
 
-def test_a_job_that_diverges_after_a_failover_first_lists_its_bucket(build):
-    """The new syncer has no checkpoint of its own, and its bucket is slow to answer."""
-    with folder_bucket.running_job(build, "lsf", HOLD_LISTINGS, ["DILOCO_TERMS=0"]) as e:
+@contextlib.contextmanager
+def failed_over_without_a_listing(build, command, action):
+    """Yield a job whose good checkpoint `before` is only in the bucket.
+
+    The new syncer has failed. Until then, the shell code `action` has run before each `rclone COMMAND`, with the
+    file `hold` in place.
+    """
+    with folder_bucket.running_job(build, command, action, ["DILOCO_TERMS=0"]) as e:
         def checkpoints():
             return json.loads(e.get("/checkpoints"))["checkpoints"]
 
         e.wait(lambda: e.status()["round"] > 100, 120, "some training")
         e.post("/checkpoint?name=before")
         e.wait(lambda: any(one["good"] and one["inBucket"] for one in checkpoints()), 120, "a good checkpoint")
+        variables = {**folder_bucket.variables(e.folder / "store"), "PATH": f"{e.folder}:{os.environ['PATH']}"}
+        job = Job(e)
+        job.expected = job.weights("--checkpoint", "before")
         e.post("/checkpoint?name=evidence")  # The verdict reaches the bucket with the next upload.
         e.wait(lambda: sum(one["inBucket"] for one in checkpoints()) == 2, 120, "the second upload")
         (e.folder / "hold").touch()
-        e.signal("syncer-0", signal.SIGKILL)
-        e.wait_exit("syncer-0", 60, None)
+        job.end("syncer-0", number=signal.SIGKILL)
         shutil.rmtree(e.folder / "state-0")
-        variables = {**folder_bucket.variables(e.folder / "store"), "PATH": f"{e.folder}:{os.environ['PATH']}"}
         (e.folder / "had-0").touch()
-        with mock.patch.dict(os.environ, variables, DILOCO_TERMS="1", DILOCO_STATE_MARKER=f"{e.folder}/had-0"):
-            e.start_syncer(timeout=120)
-        e.wait(lambda: "failed over" in e.log("syncer-0"), 120, "the takeover")
-        diverge(e)
-        (e.folder / "hold").unlink()
-        e.wait_exit("syncer-0", 120, 1)
-        check("no checkpoint is older" not in e.log("syncer-0").split("the job is to end")[-1], "wrong advice")
         with mock.patch.dict(os.environ, variables):
-            done = subprocess.run([e.bin / "diloco-export", "--state-dir=state-0", "--roll-back", "good"], cwd=e.folder,
-                                  capture_output=True, text=True, timeout=stretched(120), check=False)
-        check(done.returncode == 0, f"the rollback was refused: {done.stderr}")
+            with mock.patch.dict(os.environ, DILOCO_TERMS="1", DILOCO_STATE_MARKER=f"{e.folder}/had-0"):
+                e.start_syncer(timeout=120)
+            e.wait(lambda: "failed over" in e.log("syncer-0"), 120, "the takeover")
+            check(diverge(e), "the diverged job trains on")
+            e.wait_exit("syncer-0", 120, 1)
+            check("roll back to `good` if the bucket has it" in e.log("syncer-0"), "wrong advice")
+            check(not job.listing.exists(), "the volume has a list")
+            yield job
+
+
+def test_the_commands_list_the_bucket_if_the_new_syncer_has_not(build):
+    with failed_over_without_a_listing(build, "lsf", HOLD_LISTINGS) as job:
+        e = job.e
+        job.weights()  # The newest weights need no bucket, here and from a reader.
+        e.start("reader-0", [e.bin / "diloco-export", f"--state-dir={e.folder}/state-0", "--serve=127.0.0.1:0",
+                             "--token-file", e.token_file])
+        reader = sources(e, "reader")
+        job.weights(*reader)
+        e.start("export", [e.bin / "diloco-export", *reader, "--checkpoint", "before", "--out", e.folder / "waited"])
+        e.wait(lambda: "listing the bucket's checkpoints" in e.log("export"), 60, "the wait for the list")
+        (e.folder / "hold").unlink()
+        e.wait_exit("export", 120, 0)
+        check(tensor_data(e.folder / "waited") == job.expected, "the export over the network differs")
+        job.end("reader-0")
+
+        stored = sorted(job.bucket.rglob("*"))
+        job.listing.unlink()
+        check(list(job.states().values()) == ["bucket", "bucket"], f"{job.states()}")
+        job.listing.unlink()
+        check(job.weights("--checkpoint", "before") == job.expected, "the export differs")
+        job.listing.unlink()
+        good = job.weights("--checkpoint", "good")
+        job.listing.unlink()
+        job.tool("--roll-back", "good")
+        check(job.weights() == good and not list(e.folder.glob("state-0/snapshot-*/*")), "wrong weights, or leftovers")
+        check(sorted(job.bucket.rglob("*")) == stored, "the commands have changed the bucket")
+
+
+def test_a_listing_that_fails_halfway_is_not_kept(build):
+    """The bucket names its checkpoints, but does not hand out the event tapes that describe them."""
+    refuse_tapes = 'case "$*" in */checkpoints/*/tape.db*) [ ! -e hold ] ;; esac'
+    with failed_over_without_a_listing(build, "copyto", refuse_tapes) as job:
+        check("unknown until the bucket answers" in job.tool("--roll-back", "good", code=2), "the cause is hidden")
+        (job.e.folder / "hold").unlink()
+        check("warning" not in job.tool("--roll-back", "before") and job.weights() == job.expected, "wrong weights")
 
 
 def test_without_a_bucket_the_commands_refuse(build):

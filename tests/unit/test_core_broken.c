@@ -513,6 +513,7 @@ static void test_the_blame_does_not_wait_for_the_list_of_checkpoints(void)
     train(&job, wrong_data, ONSET + 20 * INTERVAL);
     sy_core_set_good_checkpoint(job.rig->core, NULL);
     CU_ASSERT(says(&job, DL_DEGRADED_WORSE, "learner 0 " DL_WARNING_PULLED));
+    CU_ASSERT(says(&job, DL_DEGRADED_WORSE, "`diloco rollback` to `good` if the bucket has it"));
     CU_ASSERT(succeeds_with_blame(&job, wrong_data));
     rig_free(job.rig);
 }

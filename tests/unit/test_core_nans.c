@@ -1,4 +1,5 @@
 /* Tests that a job stops when its merged weights give NaN, and goes on when a learner is at fault. */
+#include "common/mem.h"
 #include "common/merged_share.h"
 #include "tests/unit/core_rig.h"
 
@@ -75,27 +76,29 @@ static void test_a_job_stops_when_restarts_do_not_help(void)
     rig_free(rig);
 }
 
-static void test_the_failure_waits_until_the_good_checkpoint_is_known(void)
+static void test_the_failure_says_what_is_known_of_the_good_checkpoint(void)
 {
-    for (int reaches_budget = 0; reaches_budget <= 1; reaches_budget++) {
+    static const struct {
+        const char *id, *advice;
+    } rows[] = {{"1.17", "and roll back to checkpoint 1.17"},
+                {"", "and start again: no checkpoint is older"},
+                {NULL, "and roll back to `good` if the bucket has it"}};
+    for (size_t i = 0; i < 2 * DL_COUNT_OF(rows); i++) {
         struct rig *rig = start(2);
         train(rig, 100, 0);
-        sy_core_set_good_checkpoint(rig->core, NULL);
-        for (uint32_t i = 0; i < 4; i++) {
-            train(rig, 20, 3);
-            restart(rig, i % 2);
-        }
-        CU_ASSERT_EQUAL(rig_view(rig).phase, SY_TRAINING);
-        CU_ASSERT_PTR_NOT_NULL(strstr(rig_view(rig).warning, "the model gives NaN"));
-        if (reaches_budget) {
+        sy_core_set_good_checkpoint(rig->core, rows[i / 2].id);
+        train(rig, 20, 3);
+        if (i % 2 == 0) {
             rig->spec->training.token_budget = rig_view(rig).tokens;
-            train(rig, 5000, 3);
-            CU_ASSERT(rig_view(rig).phase == SY_ENDED && rig_view(rig).stop_result == DL_STOP_FAILED);
         } else {
-            sy_core_set_good_checkpoint(rig->core, "1.17");
+            restart(rig, 0);
             train(rig, 20, 3);
-            CU_ASSERT(has_failed_with_nan(rig));
+            restart(rig, 1);
         }
+        train(rig, 5000, 3);
+        const struct sy_core_view view = rig_view(rig);
+        CU_ASSERT(view.phase == SY_ENDED && view.stop_result == DL_STOP_FAILED);
+        CU_ASSERT_PTR_NOT_NULL(strstr(view.message, rows[i / 2].advice));
         rig_free(rig);
     }
 }
@@ -153,8 +156,8 @@ static void test_a_stranger_fails_no_open_job(void)
 }
 
 UNIT_MAIN("core_nans", {"a job stops when restarts do not help", test_a_job_stops_when_restarts_do_not_help},
-          {"the failure waits until the good checkpoint is known",
-           test_the_failure_waits_until_the_good_checkpoint_is_known},
+          {"the failure says what is known of the good checkpoint",
+           test_the_failure_says_what_is_known_of_the_good_checkpoint},
           {"a job that ends with NaN has failed", test_a_job_that_ends_with_nan_has_failed},
           {"faulty learners fail no job", test_faulty_learners_fail_no_job},
           {"a lone faulty learner fails no job", test_a_faulty_learner_fails_no_job_while_the_others_are_away},
