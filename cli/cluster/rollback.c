@@ -232,7 +232,7 @@ static enum dl_rc render(struct turn *t, uint32_t shard, const char *mark, char 
                                         .revoked = t->revoked,
                                         .name = t->name,
                                         .removes = t->removes,
-                                        .has_bucket = t->has_bucket && t->revoked == NULL && t->name == NULL,
+                                        .has_bucket = t->has_bucket && t->revoked == NULL,
                                         .mark = mark};
     return rc == DL_OK ? op_render_rollback(&pod, set, text, err) : rc;
 }

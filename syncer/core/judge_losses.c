@@ -109,9 +109,8 @@ bool sy_judge_blame_text(const struct sy_core *core, char *text, size_t size)
                            : checkpoint[0] != 0         ? ", and `diloco rollback` to checkpoint "
                                                         : ". No checkpoint is from before the damage";
     snprintf(text, size,
-             "learner%s %s " DL_WARNING_PULLED
-             ": the others' loss rose from %.3g to %.3g. Check %s data; unless that is "
-             "intended, run `diloco ban RUN|ddj/JOB %u`%s%s%s",
+             "learner%s %s " DL_WARNING_PULLED ": the others' loss rose from %.3g to %.3g. Check %s data; "
+             "unless that is intended, run `diloco ban RUN|ddj/JOB %u`%s%s%s",
              count > 1 ? "s" : "", ids, (double)doubt->from, (double)doubt->to, count > 1 ? "their" : "its", first,
              count > 1 ? " and so on" : "", way_back, checkpoint);
     return true;

@@ -468,7 +468,9 @@ static enum dl_rc read_list(struct fetch *fetch, struct sy_fetch_metadata *metad
     if (rc != DL_OK) {
         return rc;
     }
-    rc = download(fetch, 0, SY_KNOWN_FILE, METADATA_BYTES_MAX, path, err);
+    while ((rc = download(fetch, 0, SY_KNOWN_FILE, METADATA_BYTES_MAX, path, err)) == DL_AGAIN) {
+        usleep(BUCKET_POLL_US); /* The server lists the bucket, which it does for a limited time. */
+    }
     metadata->has_verdicts = has_verdicts(fetch->dirs[0]);
     return rc == DL_OK || is_missing(rc, err) ? sy_export_list(&folders, &metadata->list, &metadata->count, err) : rc;
 }

@@ -60,22 +60,6 @@ static int usage(const char *text)
     return DL_EXIT_USAGE;
 }
 
-/* Shard 0 decides which checkpoints there are. */
-static bool lacks_listing(const struct sy_export_options *options)
-{
-    return options->dir_count > 0 && options->first_shard == 0 && sy_listing_is_missing(options->dirs[0]);
-}
-
-/* The volume's own checkpoints can be used without the bucket. */
-static void fetch_listing(const struct sy_export_options *options)
-{
-    struct dl_err err;
-    if (lacks_listing(options) && sy_listing_fetch(options->dirs[0], &err) != DL_OK) {
-        fprintf(stderr, "warning: the checkpoints from before the failover are unknown until the bucket answers: %s\n",
-                err.text);
-    }
-}
-
 static int list(const struct sy_export_options *options)
 {
     struct sy_export_checkpoint *all = NULL;
@@ -160,25 +144,26 @@ static int serve(const struct arguments *arguments)
     /* The operator's reader and a user's download may share a volume. Their host names are their pod names. */
     char host[HOST_NAME_MAX + 1] = "", name[sizeof host + sizeof "reader-"];
     snprintf(name, sizeof name, "reader-%s", gethostname(host, sizeof host) == 0 ? host : "");
-    atomic_bool is_listing = lacks_listing(&arguments->options);
+    struct sy_listing listing = {.state_dir = arguments->options.dirs[0]};
+    bool decides = arguments->exports == NULL && arguments->options.first_shard == 0; /* Which checkpoints there are. */
     const struct sy_export_server_options options = {.listen = arguments->listen,
                                                      .state_dir = arguments->options.dirs[0],
                                                      .exports = arguments->exports,
                                                      .secret = arguments->secret,
                                                      .name = name,
                                                      .shard = arguments->options.first_shard,
-                                                     .is_listing = &is_listing};
+                                                     .complete_list = decides ? sy_listing_poll : NULL,
+                                                     .context = &listing};
     struct sy_export_server *server = NULL;
     struct dl_err err;
     if (sy_export_server_start(&options, &server, &err) != DL_OK) {
         return complain(&err);
     }
-    fetch_listing(&arguments->options); /* Clients expect an answer as soon as the pod runs. */
-    is_listing = false;
     while (!dl_stop_signal_is_pending() && !sy_export_server_is_idle(server)) {
         usleep(SERVE_POLL_US);
     }
     sy_export_server_stop(server);
+    sy_listing_release(&listing);
     return DL_EXIT_OK;
 }
 
@@ -326,6 +311,38 @@ static int parse(int argc, char **argv, struct arguments *out)
     return conflict != NULL ? usage(conflict) : -1;
 }
 
+static int run(struct arguments *arguments)
+{
+    if (arguments->name != NULL || arguments->removed != NULL) {
+        return edit_checkpoints(arguments);
+    }
+    if (arguments->back_to != NULL) {
+        arguments->options.checkpoint = arguments->back_to;
+        return roll_back(&arguments->options, arguments->is_check);
+    }
+    return arguments->is_list ? list(&arguments->options) : export(arguments);
+}
+
+/* The volume's own checkpoints can be used without the bucket. But the bucket may have any checkpoint that the volume
+ * lacks, and any name. */
+static int run_without_list(struct arguments *arguments, const struct dl_err *unlisted)
+{
+    struct sy_export_options lookup = arguments->options;
+    struct sy_export_checkpoint found;
+    struct dl_err err;
+    lookup.checkpoint = arguments->back_to != NULL   ? arguments->back_to
+                        : arguments->removed != NULL ? arguments->removed
+                                                     : lookup.checkpoint;
+    if (arguments->is_list) {
+        (void)list(&arguments->options);
+    }
+    bool is_possible =
+        arguments->name != NULL
+            ? arguments->name[0] == 0
+            : !arguments->is_list && sy_export_find(&lookup, arguments->removed == NULL, &found, &err) == DL_OK;
+    return is_possible ? run(arguments) : complain(unlisted);
+}
+
 int main(int argc, char **argv)
 {
     static struct arguments arguments;
@@ -344,19 +361,13 @@ int main(int argc, char **argv)
     if (arguments.revoked != NULL) {
         return revoke_site(&arguments.options, arguments.revoked);
     }
+    if (arguments.listen != NULL) {
+        return serve(&arguments);
+    }
     bool exports_newest = arguments.options.out != NULL && arguments.options.checkpoint == NULL;
-    /* The pod that makes a checkpoint has no credentials for the bucket. */
-    if (!exports_newest && arguments.name == NULL && arguments.listen == NULL) {
-        fetch_listing(&arguments.options);
+    bool needs_list = !exports_newest && arguments.options.dir_count > 0 && arguments.options.first_shard == 0;
+    if (!needs_list || sy_listing_complete(arguments.options.dirs[0], &err) == DL_OK) {
+        return run(&arguments);
     }
-    if (arguments.name != NULL || arguments.removed != NULL) {
-        return edit_checkpoints(&arguments);
-    }
-    if (arguments.back_to != NULL) {
-        arguments.options.checkpoint = arguments.back_to;
-        return roll_back(&arguments.options, arguments.is_check);
-    }
-    return arguments.is_list          ? list(&arguments.options)
-           : arguments.listen != NULL ? serve(&arguments)
-                                      : export(&arguments);
+    return run_without_list(&arguments, &err);
 }

@@ -24,6 +24,7 @@
 #include "syncer/export/stored.h"
 #include "syncer/export/transfer.h"
 #include "syncer/net/listen.h"
+#include "syncer/store/known.h"
 
 #define SESSIONS_MAX 2                       /* Each can hold one copy of the shard on disk. */
 #define EXPIRY_NS (3600 * DL_NS_PER_SECOND)  /* A client may spend a long time on the other shards. */
@@ -119,25 +120,45 @@ static struct session *find_slot(struct sy_export_server *server, uint64_t id)
     return oldest;
 }
 
+/* The volume's own checkpoints can be used without the bucket. */
+static enum dl_rc find_checkpoint(const struct sy_export_server_options *options, const char *name,
+                                  struct sy_export_checkpoint *out, struct dl_err *err)
+{
+    const struct sy_export_options lookup = {
+        .dirs = {options->state_dir}, .dir_count = 1, .first_shard = options->shard, .checkpoint = name};
+    struct dl_err unlisted;
+    enum dl_rc listed = options->complete_list != NULL ? options->complete_list(options->context, &unlisted) : DL_OK;
+    enum dl_rc rc = listed != DL_AGAIN ? sy_export_find(&lookup, true, out, err) : DL_ENOTFOUND;
+    if (rc == DL_ENOTFOUND && listed != DL_OK) {
+        *err = unlisted;
+        return listed;
+    }
+    return rc;
+}
+
+/* The snapshot lacks the list of the bucket's checkpoints if the state folder had none yet. */
+static enum dl_rc provide_list(const struct sy_export_server_options *options, const struct session *session,
+                               struct dl_err *err)
+{
+    char from[PATH_MAX], to[PATH_MAX];
+    enum dl_rc rc = options->complete_list != NULL ? options->complete_list(options->context, err) : DL_OK;
+    (void)!link(dl_path_join(options->state_dir, SY_KNOWN_FILE, from),
+                dl_path_join(session->folder, SY_KNOWN_FILE, to));
+    return rc;
+}
+
 static enum dl_rc open_session(const struct sy_export_server_options *options,
                                const struct sy_transfer_request *request, struct session *slot, struct dl_err *err)
 {
     if (slot->is_open && dl_now_ns() - slot->used_ns < ABANDONED_NS) {
         return dl_err_set(err, DL_ECONFLICT, "%d other exports are in progress: try again later", SESSIONS_MAX);
     }
-    bool has_weights = request->offset != SY_TRANSFER_NO_WEIGHTS, needs_list = request->name[0] != 0 || !has_weights;
-    if (needs_list && options->is_listing != NULL && *options->is_listing) {
-        snprintf(err->text, sizeof err->text, "listing the bucket's checkpoints");
-        return DL_AGAIN;
-    }
     close_session(slot);
-    const struct sy_export_options lookup = {
-        .dirs = {options->state_dir}, .dir_count = 1, .first_shard = options->shard, .checkpoint = request->name};
     struct sy_export_checkpoint found = {.volumes = 1};
-    enum dl_rc rc = request->name[0] != 0 ? sy_export_find(&lookup, true, &found, err) : DL_OK;
+    enum dl_rc rc = request->name[0] != 0 ? find_checkpoint(options, request->name, &found, err) : DL_OK;
     const struct sy_snapshot_options snapshot = {
         .state_dir = options->state_dir, .out = slot->folder, .checkpoint = found.id};
-    bool is_local = found.volumes != 0;
+    bool has_weights = request->offset != SY_TRANSFER_NO_WEIGHTS, is_local = found.volumes != 0;
     memcpy(slot->checkpoint, found.id_text, sizeof slot->checkpoint);
     char from[PATH_MAX], to[PATH_MAX];
     dl_path_join(options->state_dir, DL_ARTIFACTS_FOLDER, from);
@@ -254,15 +275,21 @@ static enum dl_rc handle(struct sy_export_server *server, const struct sy_transf
         return handle_exports(server->options.exports, request, payload, size, err);
     }
     struct session *session = find_slot(server, request->session);
+    enum dl_rc rc = DL_OK;
     if (!session->is_open || session->id != request->session) {
-        enum dl_rc rc = request->verb == SY_TRANSFER_OPEN
-                            ? open_session(&server->options, request, session, err)
-                            : dl_err_set(err, DL_EGONE, "the snapshot expired or the syncer restarted: export again");
-        if (rc != DL_OK) {
-            return rc;
-        }
+        rc = request->verb == SY_TRANSFER_OPEN
+                 ? open_session(&server->options, request, session, err)
+                 : dl_err_set(err, DL_EGONE, "the snapshot expired or the syncer restarted: export again");
+    }
+    if (rc != DL_OK) {
+        return rc;
     }
     server->used_ns = session->used_ns = dl_now_ns();
+    bool wants_list = request->verb == SY_TRANSFER_READ && strcmp(request->name, SY_KNOWN_FILE) == 0;
+    rc = wants_list ? provide_list(&server->options, session, err) : DL_OK;
+    if (rc != DL_OK) {
+        return rc;
+    }
     switch (request->verb) {
     case SY_TRANSFER_OPEN: return answer_open(session, payload, size, err);
     case SY_TRANSFER_READ: return read_chunk(session->folder, request, payload, size, err);

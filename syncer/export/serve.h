@@ -5,7 +5,6 @@
 #ifndef SY_EXPORT_SERVE_H
 #define SY_EXPORT_SERVE_H
 
-#include <stdatomic.h>
 #include <stdbool.h>
 #include <stdint.h>
 
@@ -19,8 +18,9 @@ struct sy_export_server_options { /* The strings must outlive the server. */
     const char *name;    /* Keeps its snapshots apart from those of another server on the same folder. */
     const char *exports; /* If set, it serves the exports in this folder and has no state folder. */
     uint32_t shard;
-    /* While this is true, requests that need the list of checkpoints wait. NULL: they never do. */
-    const atomic_bool *is_listing;
+    /* Called before the list of checkpoints is used; DL_AGAIN makes the client wait. NULL: the list is complete. */
+    enum dl_rc (*complete_list)(void *context, struct dl_err *err);
+    void *context;
 };
 
 /* The thread inherits the caller's signal mask. */

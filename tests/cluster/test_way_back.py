@@ -101,7 +101,14 @@ def a_job_goes_back_to_the_bucket_after_a_failover():
         wait("the suspension", 180, lambda: namespace.phase(JOB) == "Suspended", every=2)
         check(query(tape_of(namespace, JOB, 0), "SELECT count(*) FROM coverage_faults") == 0, "the ledger is off")
         check(weights("noon") == noon, "a job at rest exports other weights from the bucket")
+        # As if a failover of shard 0 had ended the job before its new syncer listed the bucket.
+        state = tape_of(namespace, JOB, 0).parent
+        (state / "taken-over").touch()
+        (state / "bucket-checkpoints.json").unlink()
+        check(rows()["noon"][-1] == "bucket", "the reader has not listed the bucket")
+        (state / "bucket-checkpoints.json").unlink()
         kube.run(*diloco("checkpoint", "--name", "night"))
+        check((state / "bucket-checkpoints.json").exists(), "the name was not compared with those in the bucket")
         listed = rows()
         check(listed["night"][-1] == "complete" and listed["morning"][-2] == before[-2], f"{listed}")
         kube.run(*diloco("checkpoint", "--remove", "noon"))

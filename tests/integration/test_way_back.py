@@ -181,6 +181,9 @@ def test_a_rollback_after_a_failover_comes_from_the_bucket(build, shard=0):
                                       f"--shard={one}/2", "--serve=127.0.0.1:0", "--token-file", e.token_file])
         readers = sources(e, "reader")
         check(job.weights(*readers, "--checkpoint", "good") == expected, "the export over the network differs")
+        if shard == 0:  # As if the new syncer had ended before it listed the bucket.
+            job.listing.unlink()
+            check(job.weights(*readers, "--checkpoint", "good") == expected, "the reader has not listed the bucket")
         latest = next(iter(job.states()))
         ruined = job.weights()
 
@@ -304,6 +307,8 @@ def test_the_commands_list_the_bucket_if_the_new_syncer_has_not(build):
 
         stored = sorted(job.bucket.rglob("*"))
         job.listing.unlink()
+        check("of this name" in job.tool("--name", "before", code=2), "the name is given twice")
+        job.listing.unlink()
         check(list(job.states().values()) == ["bucket", "bucket"], f"{job.states()}")
         job.listing.unlink()
         check(job.weights("--checkpoint", "before") == job.expected, "the export differs")
@@ -319,9 +324,19 @@ def test_a_listing_that_fails_halfway_is_not_kept(build):
     """The bucket names its checkpoints, but does not hand out the event tapes that describe them."""
     refuse_tapes = 'case "$*" in */checkpoints/*/tape.db*) [ ! -e hold ] ;; esac'
     with failed_over_without_a_listing(build, "copyto", refuse_tapes) as job:
-        check("unknown until the bucket answers" in job.tool("--roll-back", "good", code=2), "the cause is hidden")
-        (job.e.folder / "hold").unlink()
-        check("warning" not in job.tool("--roll-back", "before") and job.weights() == job.expected, "wrong weights")
+        e = job.e
+        e.start("reader-0", [e.bin / "diloco-export", f"--state-dir={e.folder}/state-0", "--serve=127.0.0.1:0",
+                             "--token-file", e.token_file])
+        reader = sources(e, "reader")
+        for arguments in (["--roll-back", "good"], ["--list"], ["--name", "before"], ["--remove", "before"],
+                          ["--out=out", "--checkpoint=before"], [*reader, "--out=out", "--checkpoint=before"]):
+            said = job.tool(*arguments, code=1)
+            check("try again when the bucket answers" in said and "there is no" not in said, f"{arguments}: {said}")
+        own = job.tool("--name", "").split()[-1]
+        check(job.weights("--checkpoint", own) == job.weights(*reader, "--checkpoint", own) == job.weights(),
+              "the volume's own checkpoint differs")
+        (e.folder / "hold").unlink()
+        check(job.weights(*reader, "--checkpoint", "before") == job.expected, "the reader has not tried again")
 
 
 def test_without_a_bucket_the_commands_refuse(build):
