@@ -43,7 +43,9 @@ def go_through_the_outcomes(me, browser):
         wait("the crashes", 180, lambda: outcome().get("degraded") and "raise KeyError" in outcome()["output"])
         wait("the trouble in the terminal", 60, lambda: f"{outcome()['reason']}: " in submit.said())
         check(submit.said().count("warning: this comes before the join") == 1, submit.said())
-    lost = outcome()["lost"][0]
+    # The kubelet collects dead containers once a minute, and can remove one before it has reported its end.
+    lost = wait("a crash that the kubelet explains", 120,
+                lambda: next((one for one in outcome()["lost"] if "gives no reason" not in one["cause"]), None))
     check(lost["node"] and "KeyError: 'labels'" in lost["cause"], lost)
     views.shows("status", me.call("status")[1], "Degraded", lost["node"], lost["cause"], "step 1 is slow")
     events = [text for reason, text, _ in me.namespace.events(JOB) if reason == "LearnerWarning"]
