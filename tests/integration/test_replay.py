@@ -281,8 +281,10 @@ def test_from_a_checkpoint(build):
         check("2 learner processes lived across the checkpoint" in refused["error"], f"{refused}")
         check(replay(e, *bare, "--from", "all-gone")["replayedRounds"] == after(gone), "young learners' pushes are not needed")
         altered = copies(e, "altered")
+        # As in check_altered_tapes, the push must have its full weight.
         alter(altered[0], "update participants set weight = weight + 1 where (fragment, version, learner, admission) = (select "
-                          "fragment, version, learner, admission from participants order by version desc limit 1)")
+                          "fragment, version, learner, admission from participants "
+                          "where weight + 1 > 1.0 * tokens * tokens / steps order by version desc limit 1)")
         check(replay(e, *altered, "--from", "training", code=1)["replayMismatches"] == 1, "an altered weight is not caught")
         merges = replay(e, "--from", training, "--verify-only")
         check(merges["replayedRounds"] == after(training) >= 10 and merges["unverified"] == 0, f"{merges}")
