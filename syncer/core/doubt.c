@@ -26,6 +26,7 @@
 #define EXCESS_ALLOWANCE 0.5
 #define EXCESS_STEP 2.0
 #define EXCESS_WORSE 5.0
+#define EXCESS_AT_END 3.0 /* No more losses will come, and this test runs only once. */
 #define HEAVY_SHARE (1.0 / 3)
 /* Losses that move by FOLLOWED_SHARE of a jump within FOLLOWED_SYNCS have shared it. */
 #define FOLLOWED_SHARE (1.0 / 3)
@@ -205,7 +206,7 @@ static bool trains(const struct sy_doubt *doubt, const struct sy_witness *who, c
     return shares[who - doubt->learners] >= 0 && who->syncs > 0;
 }
 
-static struct census census_of(struct sy_doubt *doubt, const double *shares)
+static struct census census_of(struct sy_doubt *doubt, const double *shares, double worse_excess)
 {
     struct census all = {0};
     FOR_LEARNERS(doubt, who)
@@ -220,7 +221,7 @@ static struct census census_of(struct sy_doubt *doubt, const double *shares)
         }
         if (!sy_doubt_suspects(doubt, (uint32_t)(who - doubt->learners))) {
             double from = reference_of(doubt, who);
-            bool is_worse = who->excess >= EXCESS_WORSE;
+            bool is_worse = (double)who->excess >= worse_excess;
             all.witnesses++;
             all.back += who->excess == 0 && is_near(who->mean, from);
             all.worse += is_worse;
@@ -507,9 +508,10 @@ void sy_doubt_on_sync(struct sy_doubt *doubt, const double shares[DL_SPEC_LEARNE
     if (!doubt->is_model_ruined || doubt->has_heavy_suspects) {
         find_suspects(doubt, shares);
     }
-    doubt->has_heavy_suspects = doubt->has_heavy_suspects || census_of(doubt, shares).suspects_share >= HEAVY_SHARE;
+    doubt->has_heavy_suspects =
+        doubt->has_heavy_suspects || census_of(doubt, shares, EXCESS_WORSE).suspects_share >= HEAVY_SHARE;
 
-    const struct census all = census_of(doubt, shares);
+    const struct census all = census_of(doubt, shares, EXCESS_WORSE);
     if (doubt->doubt_syncs > 0) {
         follow_doubt(doubt, &all);
     } else if (all.worse > 0 && 2 * all.worse >= all.witnesses && all.witnesses + all.suspects > 1) {
@@ -535,6 +537,16 @@ void sy_doubt_on_sync(struct sy_doubt *doubt, const double shares[DL_SPEC_LEARNE
 
 void sy_doubt_conclude(struct sy_doubt *doubt)
 {
+    double shares[DL_SPEC_LEARNERS_MAX] = {0};
+    FOR_LEARNERS(doubt, who)
+    {
+        shares[who - doubt->learners] = who->recent.was_away ? -1 : 0;
+    }
+    const struct census all = census_of(doubt, shares, EXCESS_AT_END);
+    bool has_cause = doubt->has_heavy_suspects && all.suspects_back < all.suspects;
+    if (doubt->doubt_syncs == 0 && has_cause && all.worse > 0 && 2 * all.worse >= all.witnesses) {
+        begin_doubt(doubt, &all);
+    }
     FOR_LEARNERS(doubt, who)
     {
         who->is_blamed |= sy_doubt_limits_all(doubt) && sy_doubt_suspects(doubt, (uint32_t)(who - doubt->learners));

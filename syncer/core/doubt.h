@@ -73,7 +73,8 @@ void sy_doubt_on_loss(struct sy_doubt *doubt, uint32_t learner, double loss); /*
 void sy_doubt_on_surge(struct sy_doubt *doubt, uint32_t learner);
 /* `shares[id]` is a learner's share of the weight in recent merges, or negative if it does not train. */
 void sy_doubt_on_sync(struct sy_doubt *doubt, const double shares[DL_SPEC_LEARNERS_MAX], uint64_t tokens);
-void sy_doubt_conclude(struct sy_doubt *doubt); /* Training is over, so a doubt blames its suspects without waiting. */
+/* Training is over, so a shorter rise of the others' losses is enough for doubt, which blames its suspects at once. */
+void sy_doubt_conclude(struct sy_doubt *doubt);
 
 /* Whether its loss has once jumped up alone, and has not been like the others' since. */
 static inline bool sy_witness_has_strayed(const struct sy_witness *who)

@@ -210,6 +210,70 @@ static void test_heavy_learners_with_wrong_data_are_blamed_and_nobody_else(void)
     }
 }
 
+static bool is_blamed_at_end(const struct run *run)
+{
+    static struct sy_doubt ended;
+    ended = run->guard.doubt;
+    sy_doubt_conclude(&ended);
+    for (uint32_t id = run->fleet.heavy; id < run->fleet.count; id++) {
+        CU_ASSERT(!ended.learners[id].is_blamed);
+    }
+    return sy_doubt_blames(&ended) && ended.to > ended.from;
+}
+
+static void test_a_job_that_ends_just_before_the_doubt_blames_its_suspects(void)
+{
+    static const course_fn courses[] = {other_tokenizer, random_bytes};
+    FOR_RUNS(run, courses, course)
+    {
+        bool was_blamed = false;
+        for (train(run, course, ONSET); run->limited == 0 && run->syncs < 400; train(run, course, run->syncs + 1)) {
+            was_blamed = is_blamed_at_end(run);
+        }
+        check(was_blamed && is_blamed_at_end(run), i, run);
+    }
+}
+
+enum { ENDINGS = 140 };
+
+/* Counts the syncs from the onset on after which the job's end would blame somebody. */
+static uint32_t count_blamed_endings(struct run *run, course_fn course)
+{
+    uint32_t blamed = 0;
+    for (uint32_t until = ONSET; until < ONSET + ENDINGS; until++) {
+        train(run, course, until);
+        blamed += is_blamed_at_end(run);
+    }
+    return blamed;
+}
+
+static void test_a_healthy_job_may_end_after_any_sync(void)
+{
+    static const course_fn courses[] = {
+        healthy,     different_data,     light_learners_break, new_data_for_all, harder_data_for_all,
+        higher_rate, easier_data_for_all};
+    FOR_RUNS(run, courses, course)
+    {
+        check(count_blamed_endings(run, course) == 0, i, run);
+    }
+}
+
+/* With a heavy suspect, a very noisy learner's loss can look like a rise of 2 % for a few syncs. */
+static void test_harmless_new_data_is_blamed_in_under_one_ending_in_a_thousand(void)
+{
+    static const course_fn courses[] = {harmless_new_data, harmless_new_data, harmless_new_data, harmless_new_data};
+    uint32_t blamed = 0, endings = 0;
+    FOR_RUNS(run, courses, course)
+    {
+        uint32_t count = count_blamed_endings(run, course);
+        double sync_noise = run->fleet.noise / sqrt((double)run->fleet.interval / run->fleet.slowness);
+        check(count == 0 || sync_noise > 0.05, i, run);
+        blamed += count;
+        endings += ENDINGS;
+    }
+    CU_ASSERT(1000 * blamed < endings);
+}
+
 static double fault_syncs;
 
 /* A small model's loss falls so steeply at first that it seems to jump. */
@@ -451,6 +515,11 @@ static void test_a_fault_that_lasts_is_trusted_ever_more_seldom(void)
 }
 
 UNIT_MAIN("doubt",
+          {"a job that ends just before the doubt blames its suspects",
+           test_a_job_that_ends_just_before_the_doubt_blames_its_suspects},
+          {"a healthy job may end after any sync", test_a_healthy_job_may_end_after_any_sync},
+          {"harmless new data is blamed in under one ending in a thousand",
+           test_harmless_new_data_is_blamed_in_under_one_ending_in_a_thousand},
           {"heavy learners with wrong data are blamed, and nobody else",
            test_heavy_learners_with_wrong_data_are_blamed_and_nobody_else},
           {"a fault is found while the loss still falls steeply",
