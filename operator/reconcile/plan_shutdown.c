@@ -106,7 +106,8 @@ static bool is_evaluator_idle(const struct op_planner *planner)
 {
     const struct op_slot *slot = &planner->evaluator;
     if (!op_wanted_runs_scripts(planner->wanted)) {
-        return planner->ending.reason == OP_REASON_SYNCER_FAILED &&
+        int64_t recent_ns = planner->ending.since_ns - planner->wanted->limits.finish_ns;
+        return planner->ending.reason == OP_REASON_SYNCER_FAILED && slot->seen.ended_ns > DL_MAX(recent_ns, 0) &&
                op_slots_up(planner->syncers, planner->syncer_count) == 0;
     }
     return slot->seen.current != NULL && (!op_slot_is(slot, OP_SLOT_WANTED) || slot->seen.current->state != OP_RUNNING);

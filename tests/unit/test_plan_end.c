@@ -254,14 +254,23 @@ static void test_success_needs_the_export(void)
     }
 }
 
-/* After a success, the evaluator may still be exporting. After a failure, it may be waiting for the syncers. */
-static void test_a_failed_job_does_not_wait_for_its_evaluator(void)
+/* The evaluator may still be exporting, unless it was started again just before a failure. */
+static void test_a_failed_job_does_not_wait_for_a_restarted_evaluator(void)
 {
-    for (int result = DL_STOP_SUCCEEDED; result <= DL_STOP_FAILED; result++) {
+    enum { NEVER, LONG_AGO, JUST_NOW, RESTARTS };
+    for (int i = 0; i < 2 * RESTARTS; i++) {
+        bool has_failed = i >= RESTARTS;
+        int restart = i % RESTARTS;
         struct world w;
         world_init(&w, 2, 1, 4);
         world_step(&w);
-        w.progress.result = result;
+        if (restart != NEVER) {
+            world_end(&w, OP_EVALUATOR, 0, OP_END_EXIT, 1);
+            world_step(&w);
+            w.now += restart == LONG_AGO ? 2 * w.wanted.limits.finish_ns : w.wanted.limits.finish_ns / 4;
+            world_step(&w);
+        }
+        w.progress.result = has_failed ? DL_STOP_FAILED : DL_STOP_SUCCEEDED;
         world_step(&w);
         world_end(&w, OP_LEARNER, 0, OP_END_EXIT, 0);
         for (uint32_t shard = 0; shard < 2; shard++) {
@@ -269,7 +278,8 @@ static void test_a_failed_job_does_not_wait_for_its_evaluator(void)
             world_end(&w, OP_SYNCER, shard, OP_END_EXIT, 0);
             world_step(&w);
         }
-        CU_ASSERT_EQUAL(world_get(&w, OP_EVALUATOR, 0)->state, result == DL_STOP_FAILED ? OP_TERMINATING : OP_RUNNING);
+        bool is_stopped = has_failed && restart == JUST_NOW;
+        CU_ASSERT_EQUAL(world_get(&w, OP_EVALUATOR, 0)->state, is_stopped ? OP_TERMINATING : OP_RUNNING);
         world_release(&w);
     }
 }
@@ -389,6 +399,7 @@ UNIT_MAIN("plan_end", {"a suspension waits for the upload", test_suspension_wait
           {"learners that never joined are asked soon", test_learners_that_never_joined_are_asked_soon},
           {"own trainers are asked soon when the job is stopped",
            test_own_trainers_are_asked_soon_when_the_job_is_stopped},
-          {"a failed job does not wait for its evaluator", test_a_failed_job_does_not_wait_for_its_evaluator},
+          {"a failed job does not wait for a restarted evaluator",
+           test_a_failed_job_does_not_wait_for_a_restarted_evaluator},
           {"success needs the export", test_success_needs_the_export}, {"suspend and resume", test_suspend_and_resume},
           {"deadline after a resume", test_deadline_counts_from_the_newest_start})
