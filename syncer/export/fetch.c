@@ -472,6 +472,11 @@ static enum dl_rc read_list(struct fetch *fetch, struct sy_fetch_metadata *metad
         usleep(BUCKET_POLL_US); /* The server lists the bucket, which it does for a limited time. */
     }
     metadata->has_verdicts = has_verdicts(fetch->dirs[0]);
+    if (rc == DL_EIO && !is_missing(rc, err)) { /* The volumes' own checkpoints can be used without the bucket. */
+        fprintf(stderr, "warning: only the checkpoints on the volumes are read: %s\n", err->text);
+        metadata->has_verdicts = false; /* If none of them is good, the server says why. */
+        rc = DL_OK;
+    }
     return rc == DL_OK || is_missing(rc, err) ? sy_export_list(&folders, &metadata->list, &metadata->count, err) : rc;
 }
 

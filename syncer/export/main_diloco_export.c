@@ -145,7 +145,7 @@ static int serve(const struct arguments *arguments)
     char host[HOST_NAME_MAX + 1] = "", name[sizeof host + sizeof "reader-"];
     snprintf(name, sizeof name, "reader-%s", gethostname(host, sizeof host) == 0 ? host : "");
     struct sy_listing listing = {.state_dir = arguments->options.dirs[0]};
-    bool decides = arguments->exports == NULL && arguments->options.first_shard == 0; /* Which checkpoints there are. */
+    bool decides = arguments->exports == NULL && arguments->options.first_shard == 0; /* Only shard 0 keeps a list. */
     const struct sy_export_server_options options = {.listen = arguments->listen,
                                                      .state_dir = arguments->options.dirs[0],
                                                      .exports = arguments->exports,
@@ -334,12 +334,13 @@ static int run_without_list(struct arguments *arguments, const struct dl_err *un
                         : arguments->removed != NULL ? arguments->removed
                                                      : lookup.checkpoint;
     if (arguments->is_list) {
+        fputs("warning: only the checkpoints on the volumes are read\n", stderr);
         (void)list(&arguments->options);
     }
     bool is_possible =
         arguments->name != NULL
             ? arguments->name[0] == 0
-            : !arguments->is_list && sy_export_find(&lookup, arguments->removed == NULL, &found, &err) == DL_OK;
+            : !arguments->is_list && sy_export_find(&lookup, arguments->removed == NULL, &found, &err) != DL_ENOTFOUND;
     return is_possible ? run(arguments) : complain(unlisted);
 }
 

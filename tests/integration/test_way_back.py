@@ -339,6 +339,32 @@ def test_a_listing_that_fails_halfway_is_not_kept(build):
         check(job.weights(*reader, "--checkpoint", "before") == job.expected, "the reader has not tried again")
 
 
+def test_the_volumes_good_checkpoint_needs_no_list(build):
+    with running(build, {}) as job:
+        e = job.e
+        job.fail_over(0)
+        e.wait(job.listing.exists, 120, "the listing")
+        job.await_checkpoints(2, "good")
+        job.end()
+        expected = job.weights("--checkpoint", "good")
+        job.listing.unlink()
+        (e.folder / "rclone").write_text("#!/bin/sh\nexit 1\n")
+        (e.folder / "rclone").chmod(0o755)
+        with mock.patch.dict(os.environ, PATH=f"{e.folder}:{os.environ['PATH']}"):
+            for one in range(2):
+                e.start(f"reader-{one}", [e.bin / "diloco-export", f"--state-dir={e.folder}/state-{one}",
+                                          f"--shard={one}/2", "--serve=127.0.0.1:0", "--token-file", e.token_file])
+            readers = sources(e, "reader")
+            check(job.weights("--checkpoint", "good") == expected, "the export from the folders differs")
+            check(job.weights(*readers, "--checkpoint", "good") == expected, "the export over the network differs")
+            listed = job.tool("--list", code=1)
+            check(all("only the checkpoints on the volumes" in text for text in (job.said, listed)), job.said + listed)
+            for checkpoint in re.findall(r"^(\d+\.\d+) ", listed, re.M):
+                job.tool("--remove", checkpoint)
+            said = job.tool(*readers, "--out=none", "--checkpoint=good", code=1)
+            check("try again when the bucket answers" in said and "there is no" not in said, said)
+
+
 def test_without_a_bucket_the_commands_refuse(build):
     with running(build, None) as job:
         job.await_checkpoints(2, "good")
