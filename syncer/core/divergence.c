@@ -121,7 +121,8 @@ void sy_divergence_observe(struct sy_divergence *state, const struct sy_divergen
         state->reference = state->loss;
     }
     if (is_near(state, merge, state->reference)) {
-        state->good_tokens = (double)merge->tokens;
+        /* A slow divergence is accepted step by step, so only the validation loss tells it from an intended rise. */
+        state->good_tokens = merge->is_validation_worse ? state->good_tokens : (double)merge->tokens;
         state->good_norm = merge->norm;
     }
     state->good_norm = state->good_norm > 0 ? state->good_norm : merge->norm;

@@ -22,7 +22,7 @@ struct sy_divergence { /* All zero at first. It is saved with the job's totals. 
     double first_loss;
     double reference;     /* The lowest average since the last rise was accepted. */
     double good_norm;     /* The weights' L2 norm when the loss was last near the reference, */
-    double good_tokens;   /* and the job's tokens then. */
+    double good_tokens;   /* and the job's tokens then, unless the validation loss had risen. */
     double high_syncs;    /* For which the loss has been far above the reference. */
     double growth;        /* The largest norm of that time over good_norm. */
     double restraint;     /* From 0, the full outer step, to 1, the plain step. */
@@ -41,6 +41,7 @@ struct sy_divergence_merge { /* What is known after one merge. */
     uint64_t tokens;
     uint64_t tried_tokens; /* Learners have trained on the weights up to these tokens; 0: none may count as proven. */
     uint32_t fragments, revision;
+    bool is_validation_worse; /* The validation loss is far above its best. */
 };
 
 struct sy_divergence_trial { /* The time that a diverged model gets to recover. All zero at first; not saved. */

@@ -98,7 +98,8 @@ void sy_losses_merged(struct sy_losses *losses)
                                               .tokens = losses->claims->tokens,
                                               .tried_tokens = tried_tokens(losses),
                                               .fragments = shard->fragment_count,
-                                              .revision = shard->spec->training.data.revision};
+                                              .revision = shard->spec->training.data.revision,
+                                              .is_validation_worse = losses->validation.worse > 0};
     if (isfinite(merge.loss)) {
         sy_divergence_observe(state, &merge);
         losses->is_hopeless = sy_divergence_is_hopeless(state, merge.fragments, &losses->trial);

@@ -34,6 +34,7 @@ struct rig {
     int64_t now_ns;
     int64_t step_ns;
     uint64_t elements; /* Each fragment has so many, as pushes are measured; 0: unknown. */
+    float loss;        /* That its learners report; 0: a loss of 2. */
     struct sy_action actions[RIG_ACTIONS_MAX];
     uint32_t count;
     struct rig_member members[RIG_MEMBERS_MAX];
@@ -227,7 +228,7 @@ static inline void rig_meta(struct rig *rig, uint32_t member)
     struct rig_member *m = &rig->members[member];
     struct dl_wire_meta meta = {.step = m->step,
                                 .tokens = m->tokens,
-                                .loss = 2.0f,
+                                .loss = rig->loss != 0 ? rig->loss : 2.0f,
                                 .step_ns = (uint64_t)rig->step_ns,
                                 .busy_ns = m->busy_ns,
                                 .waited_ns = m->waited_ns,
