@@ -20,6 +20,7 @@
 #include "common/clock.h"
 #include "common/env.h"
 #include "common/exit_codes.h"
+#include "common/export_folder.h"
 #include "common/mem.h"
 #include "common/os/file.h"
 #include "common/storage_notices.h"
@@ -191,6 +192,12 @@ static void explain_failure(const struct op_supervisor *s)
         fprintf(stderr, "  restarts: %llu\n", (unsigned long long)outcome->restarts);
     }
     fprintf(stderr, "  logs: %s/logs/\n", s->dir.path);
+    char weights[OP_PATH_MAX];
+    struct dl_export_label label;
+    op_rundir_path(&s->dir, "final", weights);
+    if (dl_export_label_read(weights, &label) && !label.is_finished) { /* They may have replaced a finished model. */
+        fprintf(stderr, "  unfinished weights, which may be damaged: %s\n", weights);
+    }
 }
 
 static void explain_upload(const struct op_supervisor *s)

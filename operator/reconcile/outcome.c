@@ -272,8 +272,12 @@ void op_outcome_of_status(const cJSON *status, struct op_outcome *outcome)
 
 bool op_outcome_error_adds(const struct op_outcome *outcome)
 {
-    return memmem(outcome->message, strlen(outcome->message), outcome->error,
-                  strnlen(outcome->error, ERROR_MATCH_BYTES)) == NULL;
+    /* Several shards may report the same failure, each with its own numbers after the colon. */
+    size_t topic = strcspn(outcome->error, ":") + 1;
+    bool is_repeated = strcmp(outcome->reason, op_reason_name(OP_REASON_SYNCER_FAILED)) == 0 &&
+                       strncmp(outcome->message, outcome->error, topic) == 0;
+    return !is_repeated && memmem(outcome->message, strlen(outcome->message), outcome->error,
+                                  strnlen(outcome->error, ERROR_MATCH_BYTES)) == NULL;
 }
 
 const char *op_outcome_headline(const struct op_outcome *outcome, char out[OP_OUTCOME_LINE_MAX])

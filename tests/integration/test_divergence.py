@@ -39,12 +39,16 @@ def test_a_diverged_job_fails_and_resumes_from_the_named_checkpoint(build, shard
             return json.loads((folder / "run/final/evaluations.jsonl").read_text().splitlines()[-1])["loss"]
 
         train(200, SOUND, "--dir", "run")
-        before = final_loss()
+        weights = folder / "run/final/model.safetensors"
+        before, finished = final_loss(), weights.read_bytes()
         output = train(1000, EXPLOSIVE, "--resume", "run", code=1)
         named = re.search(r"the model has diverged: .* roll back to checkpoint ([\w.-]*\w)", output)
         check(named and "no checkpoint is older" not in output, output)
         check(json.loads((folder / "run/status.json").read_text())["tokens"] < 900 * STEP_TOKENS, "it trained on")
         check(re.search(rf"roll back: diloco run --resume \S*run --checkpoint {named[1]}$", output, re.M), output)
+        check(not re.search("the job failed.*has diverged.*has diverged", output), output)
+        is_replaced = weights.read_bytes() != finished
+        check(is_replaced == ("unfinished weights, which may be damaged" in output), f"{is_replaced}: {output}")
         train(400, SOUND, "--resume", "run", "--checkpoint", named[1])
         check(final_loss() < before, f"the loss is {final_loss()} after the rollback, and was {before}")
 

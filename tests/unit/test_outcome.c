@@ -170,7 +170,29 @@ static void test_a_displaced_warning_is_no_news(void)
     }
 }
 
-UNIT_MAIN("outcome", {"a warning counts once for each site", test_a_warning_counts_once_for_each_site},
+static void test_a_failure_of_several_shards_is_told_once(void)
+{
+    static const struct {
+        const char *reason, *message, *error;
+        bool adds;
+    } rows[] = {
+        {"SyncerFailed", "the model has diverged: training loss 418", "the model has diverged: training loss 391",
+         false},
+        {"SyncerFailed", "the model has diverged: training loss 418", "the model gives NaN: its validation loss", true},
+        {"SyncerFailed", "the disk is full, and syncer 1 ended", "the disk is gone", true},
+        {"CrashLoop", "ValueError: the first", "ValueError: the second", true},
+    };
+    for (size_t i = 0; i < DL_COUNT_OF(rows); i++) {
+        static struct op_outcome outcome;
+        snprintf(outcome.reason, sizeof outcome.reason, "%s", rows[i].reason);
+        snprintf(outcome.message, sizeof outcome.message, "%s", rows[i].message);
+        snprintf(outcome.error, sizeof outcome.error, "%s", rows[i].error);
+        CU_ASSERT_EQUAL(op_outcome_error_adds(&outcome), rows[i].adds);
+    }
+}
+
+UNIT_MAIN("outcome", {"a failure of several shards is told once", test_a_failure_of_several_shards_is_told_once},
+          {"a warning counts once for each site", test_a_warning_counts_once_for_each_site},
           {"a site cannot push out the owner's warnings", test_a_site_cannot_push_out_the_owners_warnings},
           {"a site's text stays text", test_a_sites_text_stays_text},
           {"each warning is announced once", test_each_warning_is_announced_once},
