@@ -333,6 +333,12 @@ static int run_without_list(struct arguments *arguments, const struct dl_err *un
     lookup.checkpoint = arguments->back_to != NULL   ? arguments->back_to
                         : arguments->removed != NULL ? arguments->removed
                                                      : lookup.checkpoint;
+    struct sy_export_checkpoint *all = NULL;
+    uint32_t count = 0;
+    if (sy_export_list(&lookup, &all, &count, &err) != DL_OK) {
+        return complain(&err);
+    }
+    sy_export_free(all, count);
     if (arguments->is_list) {
         fputs("warning: only the checkpoints on the volumes are read\n", stderr);
         (void)list(&arguments->options);

@@ -136,14 +136,17 @@ static enum dl_rc find_checkpoint(const struct sy_export_server_options *options
     return rc;
 }
 
-/* The snapshot lacks the list of the bucket's checkpoints if the state folder had none yet. */
+/* The snapshot lacks the list of the bucket's checkpoints if the state folder had none yet, or a damaged one. */
 static enum dl_rc provide_list(const struct sy_export_server_options *options, const struct session *session,
                                struct dl_err *err)
 {
     char from[PATH_MAX], to[PATH_MAX];
     enum dl_rc rc = options->complete_list != NULL ? options->complete_list(options->context, err) : DL_OK;
-    (void)!link(dl_path_join(options->state_dir, SY_KNOWN_FILE, from),
-                dl_path_join(session->folder, SY_KNOWN_FILE, to));
+    dl_path_join(session->folder, SY_KNOWN_FILE, to);
+    if (!sy_known_is_listed(session->folder)) {
+        unlink(to);
+    }
+    (void)!link(dl_path_join(options->state_dir, SY_KNOWN_FILE, from), to);
     return rc;
 }
 

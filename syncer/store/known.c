@@ -2,7 +2,6 @@
 #include "syncer/store/known.h"
 
 #include <math.h>
-#include <unistd.h>
 
 #include "common/mem.h"
 #include "common/os/atomic_file.h"
@@ -33,10 +32,19 @@ static char *read_file(const char *dir)
                : NULL;
 }
 
+/* Returns NULL if the list is missing or damaged. The bucket can replace it in both cases. */
+static cJSON *read_list(const char *dir)
+{
+    DL_AUTO_FREE char *text = read_file(dir);
+    cJSON *root = NULL;
+    struct dl_err ignored;
+    return text != NULL && dl_json_parse(text, strlen(text), &root, &ignored) == DL_OK ? root : NULL;
+}
+
 bool sy_known_is_listed(const char *dir)
 {
-    char path[PATH_MAX];
-    return access(dl_path_join(dir, SY_KNOWN_FILE, path), F_OK) == 0;
+    DL_AUTO_JSON cJSON *root = read_list(dir);
+    return root != NULL && cJSON_IsArray(dl_json_member(root, "checkpoints"));
 }
 
 /* What is known already is newer than the file. */
@@ -58,14 +66,12 @@ static void add_from_bucket(const cJSON *object, struct sy_known *known)
 
 void sy_known_read_bucket(const char *dir, struct sy_known *known)
 {
-    DL_AUTO_FREE char *text = read_file(dir);
-    DL_AUTO_JSON cJSON *root = NULL;
-    struct dl_err ignored;
+    DL_AUTO_JSON cJSON *root = read_list(dir);
     const cJSON *object;
     for (uint32_t i = 0; i < known->count; i++) {
         known->items[i].is_in_bucket = false;
     }
-    if (text != NULL && dl_json_parse(text, strlen(text), &root, &ignored) == DL_OK) {
+    if (root != NULL) {
         cJSON_ArrayForEach(object, dl_json_member(root, "checkpoints"))
         {
             add_from_bucket(object, known);

@@ -22,7 +22,7 @@
 DL_MUST_CHECK enum dl_rc sy_known_read(sqlite3 *db, const char *dir, struct sy_known *out, struct dl_err *err);
 /* The same with a connection of its own. DL_ENOTFOUND: the folder has no state. */
 DL_MUST_CHECK enum dl_rc sy_known_read_folder(const char *dir, struct sy_known *out, struct dl_err *err);
-/* Whether the folder has the file. A new volume has none until its bucket has been read. */
+/* Whether the folder has the file, undamaged. A new volume has none until its bucket has been read. */
 bool sy_known_is_listed(const char *dir);
 /* Reads again which checkpoints the bucket has. A file that is missing or damaged lists none. */
 void sy_known_read_bucket(const char *dir, struct sy_known *known);

@@ -184,6 +184,8 @@ def test_a_rollback_after_a_failover_comes_from_the_bucket(build, shard=0):
         if shard == 0:  # As if the new syncer had ended before it listed the bucket.
             job.listing.unlink()
             check(job.weights(*readers, "--checkpoint", "good") == expected, "the reader has not listed the bucket")
+            job.listing.write_text('{"chec')
+            check(job.weights(*readers, "--checkpoint", "good") == expected, "the reader has passed on a damaged list")
         latest = next(iter(job.states()))
         ruined = job.weights()
 
@@ -303,6 +305,8 @@ def test_the_commands_list_the_bucket_if_the_new_syncer_has_not(build):
         (e.folder / "hold").unlink()
         e.wait_exit("export", 120, 0)
         check(tensor_data(e.folder / "waited") == job.expected, "the export over the network differs")
+        job.listing.write_text('{"chec')
+        check(job.weights(*reader, "--checkpoint", "before") == job.expected, "the reader has kept a damaged list")
         job.end("reader-0")
 
         stored = sorted(job.bucket.rglob("*"))
@@ -312,6 +316,9 @@ def test_the_commands_list_the_bucket_if_the_new_syncer_has_not(build):
         check(list(job.states().values()) == ["bucket", "bucket"], f"{job.states()}")
         job.listing.unlink()
         check(job.weights("--checkpoint", "before") == job.expected, "the export differs")
+        for damaged in ("", '{"chec', "[]"):
+            job.listing.write_text(damaged)
+            check(job.weights("--checkpoint", "before") == job.expected, f"the export differs after {damaged!r}")
         job.listing.unlink()
         good = job.weights("--checkpoint", "good")
         job.listing.unlink()
@@ -356,6 +363,11 @@ def test_the_volumes_good_checkpoint_needs_no_list(build):
                                           f"--shard={one}/2", "--serve=127.0.0.1:0", "--token-file", e.token_file])
             readers = sources(e, "reader")
             check(job.weights("--checkpoint", "good") == expected, "the export from the folders differs")
+            (e.folder / "state-1").rename(e.folder / "away")
+            for arguments in (["--list"], ["--out=none", "--checkpoint=good"], ["--roll-back", "good"]):
+                said = job.tool(*arguments, code=2)
+                check("state-1 holds no state" in said and "bucket" not in said, f"{arguments}: {said}")
+            (e.folder / "away").rename(e.folder / "state-1")
             check(job.weights(*readers, "--checkpoint", "good") == expected, "the export over the network differs")
             listed = job.tool("--list", code=1)
             check(all("only the checkpoints on the volumes" in text for text in (job.said, listed)), job.said + listed)
