@@ -66,6 +66,14 @@ uint64_t sy_divergence_good_tokens(const struct sy_divergence *state)
     return (uint64_t)fmax(state->proven_tokens, sy_divergence_is_plain(state) ? state->good_tokens : 0);
 }
 
+/* A rise that was accepted since the last evaluation was not intended after all. */
+void sy_divergence_on_worse_validation(struct sy_divergence *state, uint64_t sound_tokens)
+{
+    if (sy_loss_is_far_above(state->reference, state->best)) {
+        state->good_tokens = fmin(state->good_tokens, (double)sound_tokens);
+    }
+}
+
 bool sy_divergence_is_hopeless(const struct sy_divergence *state, uint32_t fragments, struct sy_divergence_trial *trial)
 {
     trial->syncs = sy_divergence_is_plain(state) ? trial->syncs + 1.0 / fragments : 0;

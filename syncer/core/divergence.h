@@ -50,6 +50,8 @@ struct sy_divergence_trial { /* The time that a diverged model gets to recover. 
 };
 
 void sy_divergence_observe(struct sy_divergence *state, const struct sy_divergence_merge *merge);
+/* Call when the validation loss turns far above its best. The evaluation before that was at `sound_tokens`. */
+void sy_divergence_on_worse_validation(struct sy_divergence *state, uint64_t sound_tokens);
 bool sy_divergence_is_plain(const struct sy_divergence *state); /* The model has plainly diverged. */
 bool sy_divergence_has_collapsed(const struct sy_divergence *state);
 /* Whether the loss has stayed far above even the job's first for a long time, with or without an explosion. */

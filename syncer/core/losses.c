@@ -37,6 +37,9 @@ void sy_losses_evaluated(struct sy_losses *losses, uint32_t m, const struct dl_w
     if (isfinite(loss) || losses->validation.is_known) {
         follow_validation(queue, &losses->validation, isfinite(loss) ? loss : INFINITY);
     }
+    if (losses->validation.worse == 1) {
+        sy_divergence_on_worse_validation(&losses->divergence, losses->last_evaluation.tokens);
+    }
     if (!isfinite(loss)) {
         sy_queue_note(queue, true, "evaluation ignored member=%u loss=%f round=%llu: not a number", m, loss, round);
         return;
