@@ -54,7 +54,9 @@ static void tally_learners(struct op_supervisor *s)
         note_remote(s, &work->current, learner);
         work->current = *learner;
         work->tokens_per_second = learner->tokens_per_second > 0 ? learner->tokens_per_second : work->tokens_per_second;
-        if (learner->step > 0 && s->watch->first_step_ns == 0) {
+        /* After a resume, the syncers still list the learners from before. */
+        bool is_current = s->life == 1 || learner->link == DL_LINK_CONNECTED;
+        if (learner->step > 0 && is_current && s->watch->first_step_ns == 0) {
             s->watch->first_step_ns = s->now_ns;
         }
     }

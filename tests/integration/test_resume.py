@@ -11,6 +11,7 @@ import sys
 sys.path.insert(0, str(pathlib.Path(__file__).parent))
 from lib.ensemble import TEXT, check, main, manifest, stretched  # noqa: E402
 from test_run import ENDLESS, PACED, STOPPED, Run, wait  # noqa: E402
+from test_run_program import PACE, PROGRAM, own_job  # noqa: E402
 
 
 def tape(run, shard=0):
@@ -148,6 +149,24 @@ def test_a_longer_budget_brings_no_second_warmup(build):
         run.exit(30, code=STOPPED)
 
 
+def test_a_script_that_starts_slowly_is_no_trouble(build):
+    """The syncer still lists the learners from before the stop, with their steps."""
+    delay = 5
+    script = ["sh", "-c", f'[ ! -e slow ] || sleep {delay}; exec "$@"', "sh", *PROGRAM, PACE]
+    with Run(build, own_job(**ENDLESS), ["--", *script]) as run:
+        for life in (1, 2):
+            rounds = committed(run)[1][0] if life == 2 else 0
+            wait(lambda: run.status()["round"] >= rounds + 8, 60, "rounds")
+            run.ask("stop", "run")
+            run.exit(60, code=STOPPED)
+            if life == 1:
+                (run.folder / "slow").touch()
+                resume(run)
+        report = run.report()
+        check(report["wallSeconds"] - report["secondsFromFirstStep"] >= delay, "the start counts as training")
+        check(not run.has_event("Degraded: WaitingForQuorum"), "the start counts as trouble")
+
+
 def test_a_state_of_another_version(build):
     """It is refused with both numbers and left as it was, so that the version that knows it can go on with it."""
     job = manifest(TEXT, training={"tokenBudget": 40000}, learners={"replicas": 1, "max": 2})
@@ -165,4 +184,5 @@ def test_a_state_of_another_version(build):
 
 
 if __name__ == "__main__":
-    main([test_a_state_of_another_version, test_a_longer_budget_brings_no_second_warmup, test_killed_runs_go_on_twice, test_what_may_change, test_budget_that_is_reached_already])
+    main([test_a_state_of_another_version, test_a_longer_budget_brings_no_second_warmup, test_killed_runs_go_on_twice, test_what_may_change, test_budget_that_is_reached_already,
+          test_a_script_that_starts_slowly_is_no_trouble])
