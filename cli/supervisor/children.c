@@ -49,6 +49,13 @@ static void name_child(const struct op_supervisor *s, struct op_child *child)
     }
 }
 
+bool op_children_is_of_this_life(const struct op_supervisor *s, const struct dl_learner_status *learner)
+{
+    char prefix[48];
+    snprintf(prefix, sizeof prefix, "%s-%u.%u.", op_kind_name(OP_LEARNER), learner->learner, s->life);
+    return s->life == 1 || strncmp(learner->uid, prefix, strlen(prefix)) == 0;
+}
+
 static void start(struct op_supervisor *s, const struct op_change *change)
 {
     struct op_child *child = free_place(s);

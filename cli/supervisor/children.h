@@ -25,6 +25,8 @@ void op_children_release(struct op_supervisor *s); /* Kills those that are left,
 
 /* Returns the child that runs under this id, or NULL. */
 const struct op_child *op_children_find(const struct op_supervisor *s, enum op_kind kind, uint32_t id);
+/* After a resume, this holds only for the learners that this command has started. */
+bool op_children_is_of_this_life(const struct op_supervisor *s, const struct dl_learner_status *learner);
 bool op_children_awaiting_port(const struct op_supervisor *s);
 /* Fills `instances`, and returns their number. */
 uint32_t op_children_observe(struct op_supervisor *s, const struct dl_job_status *status);

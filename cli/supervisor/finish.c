@@ -195,7 +195,8 @@ static void explain_failure(const struct op_supervisor *s)
     char weights[OP_PATH_MAX];
     struct dl_export_label label;
     op_rundir_path(&s->dir, "final", weights);
-    if (dl_export_label_read(weights, &label) && !label.is_finished) { /* They may have replaced a finished model. */
+    /* They may have replaced a finished model. Without a step, they are as the last start left them. */
+    if (s->watch->first_step_ns != 0 && dl_export_label_read(weights, &label) && !label.is_finished) {
         fprintf(stderr, "  unfinished weights, which may be damaged: %s\n", weights);
     }
 }

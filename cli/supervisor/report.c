@@ -55,7 +55,7 @@ static bool gather(struct op_supervisor *s, struct summary *summary)
     summary->wall_seconds = (double)(s->watch->end_ns - s->start_ns) * 1e-9;
     summary->training_seconds =
         s->watch->first_step_ns != 0 ? (double)(s->watch->end_ns - s->watch->first_step_ns) * 1e-9 : 0;
-    summary->tokens_per_second = summary->wall_seconds > 0 ? (double)summary->tokens / summary->wall_seconds : 0;
+    summary->tokens_per_second = op_watch_mean_rate(s);
     for (uint32_t i = 0; i < s->disturb->drill_count && summary->drill == NULL; i++) {
         summary->drill = s->disturb->drills[i].change.learners > 0 ? &s->disturb->drills[i] : NULL;
     }

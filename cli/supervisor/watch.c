@@ -36,15 +36,23 @@ static void note_remote(struct op_supervisor *s, const struct dl_learner_status 
     op_demand_trust(s);
 }
 
+/* After a resume, the syncers still list the learners from before. */
+static bool is_from_before(const struct op_supervisor *s, const struct dl_learner_status *learner)
+{
+    return s->options->join == NULL && learner->link != DL_LINK_CONNECTED && !op_children_is_of_this_life(s, learner) &&
+           strcmp(s->watch->work[learner->learner].current.uid, learner->uid) != 0;
+}
+
 static void tally_learners(struct op_supervisor *s)
 {
     const struct dl_job_status *status = &s->watch->view->status;
+    uint32_t last_id = DL_SPEC_LEARNERS_MAX; /* The newest incarnation of each id comes first. */
     for (uint32_t i = 0; i < status->learner_count; i++) {
         const struct dl_learner_status *learner = &status->learners[i];
-        bool is_newest = i == 0 || status->learners[i - 1].learner != learner->learner;
-        if (!is_newest || learner->learner >= DL_SPEC_LEARNERS_MAX) {
+        if (learner->learner == last_id || learner->learner >= DL_SPEC_LEARNERS_MAX || is_from_before(s, learner)) {
             continue;
         }
+        last_id = learner->learner;
         struct op_work *work = &s->watch->work[learner->learner];
         if (strcmp(work->current.uid, learner->uid) != 0) {
             work->steps += work->current.step;
@@ -54,9 +62,7 @@ static void tally_learners(struct op_supervisor *s)
         note_remote(s, &work->current, learner);
         work->current = *learner;
         work->tokens_per_second = learner->tokens_per_second > 0 ? learner->tokens_per_second : work->tokens_per_second;
-        /* After a resume, the syncers still list the learners from before. */
-        bool is_current = s->life == 1 || learner->link == DL_LINK_CONNECTED;
-        if (learner->step > 0 && is_current && s->watch->first_step_ns == 0) {
+        if (learner->step > 0 && s->watch->first_step_ns == 0) {
             s->watch->first_step_ns = s->now_ns;
         }
     }
@@ -141,6 +147,13 @@ double op_watch_rate(const struct dl_job_status *status)
     return tokens_per_second;
 }
 
+double op_watch_mean_rate(const struct op_supervisor *s)
+{
+    double tokens = (double)s->watch->view->status.tokens - (double)s->watch->earlier_tokens;
+    double seconds = (double)(s->watch->end_ns - s->start_ns) * 1e-9;
+    return tokens > 0 && seconds > 0 ? tokens / seconds : 0;
+}
+
 /* Adds what is known now to the run's file for TensorBoard, every few seconds and after each evaluation. Without room
  * for it the run goes on without. */
 static void note_figures(struct op_supervisor *s, bool is_evaluated)
@@ -199,6 +212,9 @@ bool op_watch_status(struct op_supervisor *s)
         dl_status_release(&s->watch->view->status);
         s->watch->view->status = combined;
         tally_learners(s);
+        if (!had_any || s->watch->first_step_ns == 0) {
+            s->watch->earlier_tokens = combined.tokens;
+        }
         op_pace_sample(&s->watch->pace, &s->watch->view->status, s->now_ns);
         op_stages_sample(&s->watch->stages, &s->watch->view->status, s->now_ns);
     }

@@ -19,6 +19,7 @@ struct op_work {                    /* What one learner id has trained over all 
 struct op_local_watch {
     struct op_view *view;
     struct op_work work[DL_SPEC_LEARNERS_MAX]; /* By learner id. */
+    uint64_t earlier_tokens;                   /* Trained before this command began. */
     struct op_pace pace;
     struct op_stages stages;
     struct op_tensorboard board;
@@ -44,6 +45,7 @@ bool op_watch_read_last_status(struct op_supervisor *s, uint32_t shard);
 void op_watch_view(struct op_supervisor *s);
 void op_watch_lingering(struct op_supervisor *s);         /* Says who goes on after the job's end. */
 void op_watch_final(struct op_supervisor *s);             /* Once all processes are gone. */
+double op_watch_mean_rate(const struct op_supervisor *s); /* Tokens per second of this command, once it has ended. */
 double op_watch_rate(const struct dl_job_status *status); /* Tokens per second of all connected learners. */
 
 #endif

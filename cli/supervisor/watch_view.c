@@ -131,8 +131,8 @@ void op_watch_view(struct op_supervisor *s)
     }
     if (s->options->join != NULL) { /* The rows are this machine's, but the progress is the whole job's. */
         view->tokens_per_second = op_watch_rate(&view->status);
-    } else if (view->is_over && view->seconds > 0) {
-        view->tokens_per_second = (double)view->status.tokens / view->seconds; /* The mean over the whole run. */
+    } else if (view->is_over) {
+        view->tokens_per_second = op_watch_mean_rate(s);
     }
     fill_phase(s);
     op_local_outcome_update(s, &view->status);

@@ -167,6 +167,51 @@ def test_a_script_that_starts_slowly_is_no_trouble(build):
         check(not run.has_event("Degraded: WaitingForQuorum"), "the start counts as trouble")
 
 
+def check_rate(report, earlier_tokens):
+    counted, trained = report["tokensPerSecond"] * report["wallSeconds"], report["tokens"] - earlier_tokens
+    check(0.9 * trained < counted < 1.1 * trained, f"the rate counts {counted} tokens of {trained}")
+    listed = sum(learner["tokens"] for learner in report["learners"])
+    check(0.9 * trained < listed < 1.1 * trained, f"the learners' rows have {listed} tokens of {trained}")
+
+
+def test_the_rate_is_that_of_the_last_start(build):
+    """The earlier starts' tokens count towards the budget, but took none of this start's time."""
+    script = ["sh", "-c", '[ ! -e broken ] || exit 1; exec "$@"', "sh", *PROGRAM, PACE]
+    with Run(build, own_job(**ENDLESS), ["--", *script]) as run:
+        rounds = earlier = 0
+        for more_rounds in (24, 8):
+            if rounds:
+                resume(run)
+            wait(lambda: run.status()["round"] >= rounds + more_rounds, 60, "rounds")
+            run.ask("stop", "run")
+            run.exit(60, code=STOPPED)
+            report = run.report()
+            check_rate(report, earlier)
+            rounds, earlier = report["status"]["round"], report["tokens"]
+
+        (run.folder / "broken").touch()
+        resume(run)
+        run.exit(120, code=1)
+        check(run.report()["tokensPerSecond"] == 0, "a start without a step has a rate")
+        check("may be damaged" not in run.output.read_text(), "a start without a step casts doubt on the weights")
+
+
+def test_a_resume_between_two_polls_has_a_rate(build):
+    """Its learner joins, trains and leaves so quickly that the command may never see it connected."""
+    for shards in (1, 3):
+        job = manifest(TEXT, training={"tokenBudget": 6000}, syncer={"shards": shards},
+                       learners={"replicas": 1, "max": 1})
+        with Run(build, job) as run:
+            run.exit(90)
+            for _ in range(3):
+                earlier = run.report()["tokens"]
+                job["spec"]["training"]["tokenBudget"] = earlier + 1500
+                (run.folder / "more.json").write_text(json.dumps(job))
+                resume(run, "more.json")
+                run.exit(90)
+                check_rate(run.report(), earlier)
+
+
 def test_a_state_of_another_version(build):
     """It is refused with both numbers and left as it was, so that the version that knows it can go on with it."""
     job = manifest(TEXT, training={"tokenBudget": 40000}, learners={"replicas": 1, "max": 2})
@@ -185,4 +230,5 @@ def test_a_state_of_another_version(build):
 
 if __name__ == "__main__":
     main([test_a_state_of_another_version, test_a_longer_budget_brings_no_second_warmup, test_killed_runs_go_on_twice, test_what_may_change, test_budget_that_is_reached_already,
-          test_a_script_that_starts_slowly_is_no_trouble])
+          test_a_script_that_starts_slowly_is_no_trouble, test_the_rate_is_that_of_the_last_start,
+          test_a_resume_between_two_polls_has_a_rate])
