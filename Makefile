@@ -77,18 +77,18 @@ VARIANT := $(if $(FUZZ),fuzz,$(if $(SAN),san-$(SAN),$(if $(DEBUG),debug,release)
 BUILD := build/$(VARIANT)
 Q := $(if $(V),,@)
 ifeq ($(origin CC),default)
-  CC := gcc
+  CC := $(shell bash release/find_compiler.sh)
 endif
 
-# Warnings are errors with the compiler that CI uses, GCC 12. Other versions warn about other things.
-WERROR := $(if $(filter 12,$(shell $(CC) -dumpversion 2> /dev/null)),-Werror)
+# Warnings are errors with the compiler that CI uses, GCC 16. Other versions warn about other things.
+WERROR := $(if $(filter 16 16.%,$(shell $(CC) -dumpversion 2> /dev/null)),-Werror)
 WARN := -Wall -Wextra $(WERROR) -Wshadow -Wconversion -Wstrict-prototypes -Wmissing-prototypes -Wpointer-arith -Wvla \
   -Wwrite-strings -Wformat=2 -Wundef -Wswitch-enum
 HARDEN := -D_FORTIFY_SOURCE=2 -fstack-protector-strong
-CFLAGS_ALL := -std=gnu11 -g -fPIC -pthread -I. -D_GNU_SOURCE -ffp-contract=off -fno-math-errno $(WARN)
+CFLAGS_ALL := -std=gnu23 -g -fPIC -pthread -I. -D_GNU_SOURCE -ffp-contract=off -fno-math-errno $(WARN)
 LDFLAGS_ALL := -pthread -Wl,-z,relro,-z,now $(LDFLAGS)
 ifneq ($(FUZZ),)
-  CC := clang
+  CC := clang-22
   # The compiler of all other builds warns; this one is silent.
   CFLAGS_ALL += -w -O1 -fno-omit-frame-pointer -fsanitize=fuzzer-no-link,address,undefined -fno-sanitize-recover=all
   LDFLAGS_ALL += -fsanitize=address,undefined
@@ -103,6 +103,9 @@ else ifneq ($(DEBUG),)
 else
   CFLAGS_ALL += -O2 $(HARDEN)
 endif
+# An initializer that names one member of a union must clear the rest of it. Clang does so without the option.
+ZERO_UNIONS := -fzero-init-padding-bits=unions
+CFLAGS_ALL += $(shell $(CC) $(ZERO_UNIONS) -E -x c /dev/null &> /dev/null && echo $(ZERO_UNIONS))
 # Assertions stay in every build, although conda's compilers ask for NDEBUG.
 CFLAGS_ALL += $(filter-out -DNDEBUG,$(CPPFLAGS) $(CFLAGS))
 # Numeric kernels: worth -O3, and still without contraction or reassociation, so that bits agree between machines.
@@ -159,7 +162,7 @@ record = mkdir -p $(@D); text='$(subst ','\'',$(strip $(1)))'; echo "$$text" | c
 # Names all missing packages before the first file is compiled.
 $(FOUND)/toolchain: FORCE
 	@$(call record,$(CC) $(CPPFLAGS) $(CFLAGS) $(LDFLAGS) $(PKG_CONFIG) $(PKG_CONFIG_PATH) $(CONDA_PREFIX))
-$(FOUND)/checked: release/check_build_deps.sh release/fetch_sources.sh $(FOUND)/toolchain
+$(FOUND)/checked: release/check_build_deps.sh release/fetch_sources.sh release/find_compiler.sh $(FOUND)/toolchain
 	@CC='$(CC)' bash $< $(FOUND) && touch $@
 
 # Objects depend on the flags that they were built with.
@@ -200,15 +203,15 @@ $(COMPILED_IN): $(BUILD)/obj/%.o: $(BUILD)/%.c $(BUILD)/flags
 	@echo "  CC   $<"
 	$(Q)$(CC) $(CFLAGS_ALL) $(LLHTTP_CFLAGS) -w -MMD -MP -c -o $@ $<
 
-$(BUILD)/obj/common/page/page.o: common/page/index.html # It holds the file.
-# ccache cannot see that dependency.
+$(BUILD)/obj/common/page/page.o: CFLAGS_ALL += --embed-dir=.
+# ccache 4.7 does not notice when a file of #embed changes.
 $(BUILD)/obj/common/page/page.o: export CCACHE_DISABLE := 1
 
 # Every source with the flags that it is compiled with here.
 compile-commands: $(FOUND)/checked
 	@{ echo '['; separator=; for file in $(foreach c,$(COMPONENTS),$(SRC_$(c))) $(PROGRAM_SRC) $(UNIT_SRC) $(FUZZ_SRC) $(BENCH_SRC) $(TOOL_SRC); do \
 	  printf '%s{"directory": "%s", "file": "%s", "command": "%s"}' "$$separator" '$(CURDIR)' "$$file" \
-	    '$(CC) $(CFLAGS_ALL) $(LIBS_CFLAGS) $(LLHTTP_CFLAGS) -c '"$$file"; separator=$$',\n'; done; echo; echo ']'; } > compile_commands.json
+	    '$(CC) $(CFLAGS_ALL) --embed-dir=. $(LIBS_CFLAGS) $(LLHTTP_CFLAGS) -c '"$$file"; separator=$$',\n'; done; echo; echo ']'; } > compile_commands.json
 
 define archive_rule
 $(BUILD)/lib/$(1).a: $(call objects,$(SRC_$(1)))
@@ -245,7 +248,7 @@ $(AGENT): worker/agent/agent.c worker/agent/recorder.c worker/agent/recorder.h c
           $(patsubst %,worker/python/diloco/_core/%.py,artifacts results_plan results_folder uploader)
 	@mkdir -p $(@D)
 	@echo "  LD   $@"
-	$(Q)$(CC) -std=gnu11 -I. -D_GNU_SOURCE $(WARN) -O2 $(HARDEN) $(AGENT_LINKING) -s -o $@ $(filter %.c,$^)
+	$(Q)$(CC) -std=gnu23 -I. --embed-dir=. -D_GNU_SOURCE $(WARN) -O2 $(HARDEN) $(AGENT_LINKING) -s -o $@ $(filter %.c,$^)
 
 # There are some 300 test programs, and gold links each in a third of the time.
 TEST_LINKER := $(if $(shell command -v ld.gold),-fuse-ld=gold)

@@ -4,9 +4,9 @@ channels:
   - conda-forge
   - nodefaults
 dependencies:
-  - python=3.12
+  - python=3.15
   - pip
-  - gcc=14
+  - gcc=16
   - binutils
   - sysroot_linux-64=2.28
   - make

@@ -8,7 +8,8 @@
 # Reads CC, CPPFLAGS, CFLAGS, LDFLAGS, PKG_CONFIG and pkg-config's own variables.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
-read -ra compiler <<< "${CC:-gcc} ${CPPFLAGS:-} ${CFLAGS:-}"
+CC=$(bash "$here/find_compiler.sh")
+read -ra compiler <<< "$CC ${CPPFLAGS:-} ${CFLAGS:-}"
 pkg_config=${PKG_CONFIG:-pkg-config}
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -121,6 +122,13 @@ advise() {
     echo "  conda env create -f environment.yml && conda activate diloco"
 }
 
+advise_compiler() {
+    echo "Building diloco from source needs a compiler for C23, such as GCC 16, and '$CC' is too old. Do one of these:"
+    echo "  - Name a newer compiler in CC."
+    echo "  - Leave CC unset, and run 'tests/deps.sh build', which installs GCC 16 below ~/.cache."
+    echo "  - Build in the conda environment: conda env create -f environment.yml && conda activate diloco"
+}
+
 put() { # put FILE TEXT: an unchanged file keeps its time, so that make rebuilds nothing.
     if [ ! -e "$1" ] || [ "$(cat "$1")" != "$2" ]; then
         echo "$2" > "$1.$$"
@@ -156,6 +164,9 @@ if [ "${1:-}" = --apt ]; then
     print_apt_packages
 elif [ ${#missing[@]} -gt 0 ]; then
     advise >&2
+    exit 1
+elif ! CC=$CC bash "$here/find_compiler.sh" --check; then
+    advise_compiler >&2
     exit 1
 elif [ $# -gt 0 ]; then
     write_result "$1"

@@ -23,8 +23,9 @@ def _compile(root: str, stage: Path) -> None:
     # The Makefile runs this check too, but make itself may be what is missing.
     if subprocess.call(["bash", "release/check_build_deps.sh"], cwd=root) != 0:
         sys.exit(1)
+    compiler = subprocess.check_output(["bash", "release/find_compiler.sh"], cwd=root, text=True).strip()
     # A new warning from the user's compiler must not fail an installation.
-    settings = ["WERROR=", "SAN=", "DEBUG=", "FUZZ=", f"CC={os.environ.get('CC') or 'gcc'}", f"STAGE={stage}"]
+    settings = ["WERROR=", "SAN=", "DEBUG=", "FUZZ=", f"CC={compiler}", f"STAGE={stage}"]
     jobs = [] if "-j" in os.environ.get("MAKEFLAGS", "") else [f"-j{len(os.sched_getaffinity(0))}"]
     if subprocess.call(["make", "--no-print-directory", *jobs, *settings, "stage-wheel"], cwd=root) != 0:
         sys.exit("diloco could not be compiled; the compiler's messages are above.")

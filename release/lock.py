@@ -13,8 +13,8 @@ from pathlib import Path
 
 from packages import ARCHITECTURES, DEBIAN_MIRROR, GLIBC, LOCK
 
-GCC = "15.2"
-COMPILERS = (("amd64", "amd64"), ("amd64", "arm64"), ("arm64", "arm64"))  # Where it runs, and what it compiles for.
+# GCC's version, by where it runs and what it compiles for. No cross compiler of GCC 16 was available.
+COMPILERS = {("amd64", "amd64"): "16.2", ("amd64", "arm64"): "15.2", ("arm64", "arm64"): "16.2"}
 LIBRARIES = ("libcurl", "liblzma-devel", "libsqlite", "openblas=*=pthreads*", "openssl=3", "yaml", "zlib", "zstd")
 # Some builds of libcurl and SQLite link ICU, which needs a newer C++ runtime than manylinux_2_28 allows.
 EXCLUDED = "icu <0"
@@ -66,9 +66,9 @@ def debian(state: Path) -> Iterator[str]:
 def main() -> None:
     lines = ["# The inputs of the release build: group, name, version, file and SHA-256. lock.py writes this file.",
              time.strftime("# snapshot %Y%m%dT%H%M%SZ", time.gmtime())]
-    for host, target in COMPILERS:
+    for (host, target), version in COMPILERS.items():
         platform = ARCHITECTURES[target].conda
-        specs = (f"gcc_impl_{platform}={GCC}", f"sysroot_{platform}={GLIBC}")
+        specs = (f"gcc_impl_{platform}={version}", f"sysroot_{platform}={GLIBC}")
         lines += [f"compiler-{host}-{target} {line}" for line in solve(host, *specs)]
     for target in ARCHITECTURES:
         lines += [f"libraries-{target} {line}" for line in solve(target, *LIBRARIES)]

@@ -34,7 +34,7 @@ static const char *page(const struct op_supervisor *s, const char *name, uint32_
     return out;
 }
 
-static enum dl_rc unreachable(const struct op_supervisor *s, const char *why, struct dl_err *err)
+static enum dl_rc fail_unreachable(const struct op_supervisor *s, const char *why, struct dl_err *err)
 {
     return dl_err_set(err, DL_ETIMEOUT,
                       "job %s is unreachable at %s: pass --url if this site knows it by another address, or check the "
@@ -69,11 +69,12 @@ static enum dl_rc lease_ids(struct op_supervisor *s, struct dl_err *err)
     DL_AUTO_FREE char *text = op_poller_fetch(s->poller, 0, page(s, "seats", join->learners, path));
     if (text == NULL) {
         const char *why = op_poller_error(s->poller, 0);
-        return op_poller_is_refused(s->poller, 0) ? dl_err_set(err, DL_EGONE, "%s", why) : unreachable(s, why, err);
+        return op_poller_is_refused(s->poller, 0) ? dl_err_set(err, DL_EGONE, "%s", why)
+                                                  : fail_unreachable(s, why, err);
     }
     unsigned long first = strtoul(text, NULL, 10);
     if (first < DL_GRANT_IDS_FIRST || first > DL_GRANT_IDS_MAX - join->learners) {
-        return unreachable(s, "another kind of server answers", err);
+        return fail_unreachable(s, "another kind of server answers", err);
     }
     s->first_id = (uint32_t)first;
     s->life = DL_MAX(s->life + 1, (uint32_t)dl_credential_now()); /* Orders the starts of an id across machines. */
@@ -203,7 +204,7 @@ static void explain_wait(const struct op_supervisor *s, struct dl_err *why)
     } else if (is_loading(policy)) {
         dl_err_set(why, DL_ENET, "job %s is starting: %s", s->spec->name, policy->error);
     } else if (policy->error[0] != 0 && !op_poller_is_refused(s->poller, 0)) {
-        (void)unreachable(s, policy->error, why);
+        (void)fail_unreachable(s, policy->error, why);
     } else {
         *why = (struct dl_err){0}; /* An answer is on its way. */
     }

@@ -9,15 +9,10 @@
 #define SCRIPT "<script>"
 #define SCRIPT_END "</script>"
 
-/* The assembler copies the file as it is; the Makefile knows that this object depends on it. */
-__asm__(".section .rodata\n"
-        ".global dl_page_html\n"
-        ".type dl_page_html, @object\n"
-        "dl_page_html:\n"
-        ".incbin \"common/page/index.html\"\n"
-        ".byte 0\n"
-        ".size dl_page_html, . - dl_page_html\n"
-        ".previous\n");
+static const unsigned char page_bytes[] = {
+#embed "common/page/index.html" suffix(, 0)
+};
+const char *const dl_page_html = (const char *)page_bytes;
 
 enum dl_rc dl_page_policy(const char *html, char out[DL_PAGE_POLICY_MAX], struct dl_err *err)
 {

@@ -7,7 +7,7 @@
 
 #define DL_PAGE_TYPE "text/html; charset=utf-8"
 #define DL_PAGE_POLICY_MAX 1024
-extern const char dl_page_html[]; /* Zero-terminated. */
+extern const char *const dl_page_html; /* Zero-terminated. */
 
 /* Writes the content security policy that the page is sent with. A browser then runs the scripts of `html` and no
  * other, whatever the names of learners smuggle into it, and loads nothing from elsewhere. DL_EINVAL: it has more

@@ -203,7 +203,8 @@ static const char *reason_of(enum dl_verdict verdict)
 static void append(char *text, size_t size, const char *more)
 {
     size_t at = strlen(text);
-    snprintf(text + at, size - at, "%s%s", at > 0 ? "; " : "", more);
+    size_t room = size - at;
+    snprintf(text + at, room, "%s%.*s", at > 0 ? "; " : "", (int)room, more);
 }
 
 static void describe_training(const struct sy_core *core, char *text, size_t size)

@@ -21,7 +21,7 @@ SCHEDULER = {"gangSchedulers[0]": "kubernetes"}
 def put_launcher(namespace):
     with tempfile.TemporaryDirectory() as folder:
         program = pathlib.Path(folder) / "launch"
-        subprocess.run(["gcc", "-std=gnu11", "-Os", "-s", "-o", program, HERE / "launch.c"], check=True)
+        subprocess.run(["gcc", "-std=gnu23", "-Os", "-s", "-o", program, HERE / "launch.c"], check=True)
         data = base64.b64encode(program.read_bytes()).decode()
     namespace.apply({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "launch"}, "binaryData": {"launch": data}})
 

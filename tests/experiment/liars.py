@@ -46,7 +46,7 @@ def build_guard(folder):
     library = pathlib.Path(folder) / "guard.so"
     sources = ["tests/experiment/liars_guard.c", "syncer/core/guard.c", "syncer/core/guard_vote.c",
                "syncer/merge/median.c", "common/err.c"]
-    subprocess.run(["gcc", "-std=gnu11", "-O2", "-shared", "-fPIC", "-I.", "-D_GNU_SOURCE", "-o", library, *sources, "-lm"], cwd=ROOT, check=True)
+    subprocess.run(["gcc", "-std=gnu23", "-O2", "-shared", "-fPIC", "-I.", "-D_GNU_SOURCE", "-o", library, *sources, "-lm"], cwd=ROOT, check=True)
     guard = ctypes.CDLL(str(library))
     guard.liars_judge.argtypes = [ctypes.c_uint32] * 4 + [ctypes.c_double, ctypes.POINTER(Push), ctypes.c_uint32]
     return guard

@@ -54,7 +54,7 @@ def add_micromamba(system):
 def from_source(version):
     with roots.debian(version, "make git python3-venv") as system:
         system.run("make demo")
-        as_user(system, f"{VENV}; {PIP_INSTALL} git+file:///src", "quickstart invitation")
+        as_user(system, f"tests/deps.sh build; {VENV}; {PIP_INSTALL} git+file:///src", "quickstart invitation")
 
 
 def tests(version):
@@ -106,7 +106,7 @@ def images():
 ROWS = {
     "wheel": from_wheel,
     "arm64": arm64,
-    **{f"python-{version}": functools.partial(with_python, version) for version in ("3.10", "3.14")},
+    **{f"python-{version}": functools.partial(with_python, version) for version in ("3.10", "3.15")},
     "images": images,
     "conda": from_conda,
     **{f"debian-{version}": functools.partial(from_source, version) for version in (12, 13)},

@@ -155,8 +155,7 @@ PURE = ("common/status", "syncer/backup/catalog.c", "syncer/core", "syncer/merge
 IMPURE = {"sys/socket.h", "sys/epoll.h", "poll.h", "fcntl.h", "unistd.h", "curl/curl.h", "libwebsockets.h", "sqlite3.h",
           "common/clock.h", "common/log.h", "signal.h", "netdb.h", "time.h"}
 
-INCLUDE = re.compile(r'^\s*#\s*include\s+([<"])([^>"]+)[>"]')
-EMBED = re.compile(r'\.incbin\s+\\(")([^"\\]+)')  # An embedded file is a dependency, like an included one.
+INCLUDE = re.compile(r'^\s*#\s*(?:include|embed)\s+([<"])([^>"]+)[>"]')
 
 PATH = r"(?:\w+->)*server->(?P<member>\w+)(?P<field>->\w+)?(?:->\w+|\.\w+|\[(?:[^][]|\[[^]]*\])*\])*"
 # An assignment, an address handed to a call that fills or frees it, and an alias that is not const.
@@ -258,7 +257,7 @@ def main():
         if within(name, "worker/link/core"):
             faults += foreign_link_writes(name, text)
         for number, line in enumerate(text.splitlines(), 1):
-            match = INCLUDE.match(line) or EMBED.search(line)
+            match = INCLUDE.match(line)
             if not match:
                 continue
             includes += 1

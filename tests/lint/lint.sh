@@ -35,14 +35,16 @@ gate_documents() { python3 "$here/documents.py" "$root"; }
 gate_results() { python3 "$here/../bench/results_page.py" --check "$root"; }
 gate_version() { python3 release/version.py; }
 gate_words() { python3 "$here/words.py" "$root"; }
-gate_headers() { # Each header compiles alone; the public one also as C++.
-    local failed=0 count=0 header
+gate_headers() { # Each header compiles alone. Users include the public one from C++ and from older standards too.
+    local failed=0 count=0 header standard
     while read -r header; do
         count=$((count + 1))
-        gcc -std=gnu11 -Wall -Wextra -Werror "${INCLUDES[@]}" -fsyntax-only -x c - <<< "#include \"$header\"" || failed=1
+        gcc -std=gnu23 -Wall -Wextra -Werror "${INCLUDES[@]}" -fsyntax-only -x c - <<< "#include \"$header\"" || failed=1
     done < <(headers)
     if [ -z "${LINT_FILES:-}" ]; then
-        g++ -std=c++17 -Wall -Wextra -Werror -I. -fsyntax-only -x c++ - <<< '#include "worker/link/diloco.h"' || failed=1
+        for standard in c11 c++17 c++23; do
+            gcc -std=$standard -Wall -Wextra -Werror -I. -fsyntax-only -x "${standard%??}" - <<< '#include "worker/link/diloco.h"' || failed=1
+        done
     fi
     [ "$count" -gt 0 ] && [ "$failed" -eq 0 ]
 }
@@ -58,7 +60,7 @@ export tidy_passed=${XDG_CACHE_HOME:-$HOME/.cache}/diloco-tidy
 tidy_one() {
     # tidy_one FILE ARGUMENT...: the arguments go to clang-tidy. `--`: flags stand here, there is no
     # database to look for.
-    local file=$1 flags=(-std=gnu11 -I. -Iworker/link -isystem /usr/share/include/llhttp -D_GNU_SOURCE) key
+    local file=$1 flags=(-std=gnu23 -I. --embed-dir=. -Iworker/link -isystem /usr/share/include/llhttp -D_GNU_SOURCE) key
     shift
     # A ninth of the analyzer's default budget per function reaches as many blocks, in a third of the time.
     local budget=(-Xclang -analyzer-config -Xclang max-nodes=25000)
@@ -67,7 +69,7 @@ tidy_one() {
     if [ -e "$tidy_passed/$key" ]; then
         touch "$tidy_passed/$key"
     else
-        clang-tidy --quiet --warnings-as-errors='*' --config-file="$tidy_config" "$@" "$file" -- "${flags[@]}" "${budget[@]}" &&
+        clang-tidy-22 --quiet --warnings-as-errors='*' --config-file="$tidy_config" "$@" "$file" -- "${flags[@]}" "${budget[@]}" &&
             touch "$tidy_passed/$key"
     fi
 }
@@ -78,7 +80,7 @@ run_tidy() { # The files of standard input; more arguments go to clang-tidy.
 gate_tidy() {
     local status=0
     export tidy_config=$here/clang-tidy.yaml tidy_version
-    tidy_version=$(clang-tidy --version | md5sum)
+    tidy_version=$(clang-tidy-22 --version | md5sum)
     local -x GLIBC_TUNABLES=glibc.malloc.hugetlb=1:glibc.malloc.top_pad=67108864 # Huge pages speed the analyzer up.
     mkdir -p "$tidy_passed"
     find "$tidy_passed" -type f -mtime +30 -delete

@@ -65,7 +65,7 @@ plant "$good"
 expect GREEN "layers without a fault" gate layers
 plant '#include "syncer/core/core.h"'
 expect RED "layers: common includes syncer" gate layers
-plant '__asm__(".incbin \"syncer/README.md\"");'
+plant '#embed "syncer/README.md"'
 expect RED "layers: common embeds a file of the syncer" gate layers
 plant "$good"
 expect GREEN "banned without a fault" gate banned
@@ -199,7 +199,7 @@ fuzzed() { # fuzzed SIZE: a target that has room for so many bytes
     printf '%s\n' '#include <stdint.h>' '#include <string.h>' 'int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)' \
         "{ char room[$1]; if (size > 12 && memcmp(data, \"DLC1\\5\\6\\7\\10\", 8) == 0) { memcpy(room, data, size > 100 ? 100 : size); }" \
         'return 0 * ((volatile char *)room)[0]; }' > "$copy/target.c"
-    clang -g -O1 -w -fsanitize=fuzzer,address -o "$copy/targets/planted" "$copy/target.c" &&
+    clang-22 -g -O1 -w -fsanitize=fuzzer,address -o "$copy/targets/planted" "$copy/target.c" &&
         tests/fuzz/run.py --build "$copy" --minutes 0.2 planted
 }
 expect GREEN "fuzz without a fault" fuzzed 100

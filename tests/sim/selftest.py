@@ -276,7 +276,7 @@ def main():
         objects = []
         for source in plant(folder):
             objects.append(source.with_suffix(".o"))
-            subprocess.run(["cc", "-std=gnu11", "-O1", "-D_GNU_SOURCE", f"-I{ROOT}", "-c", source, "-o", objects[-1]], check=True)
+            subprocess.run(["cc", "-std=gnu23", "-O1", "-D_GNU_SOURCE", f"-I{ROOT}", "-c", source, "-o", objects[-1]], check=True)
         link(build, folder, objects)
         for program in sorted({fault[0] for fault in FAULTS}):
             if run(folder / program, 0, folder / f"{program}.moves")[0]:

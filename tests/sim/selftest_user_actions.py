@@ -108,7 +108,7 @@ def plant(folder: Path) -> list[Path]:
         subprocess.run(
             [
                 "cc",
-                "-std=gnu11",
+                "-std=gnu23",
                 "-O1",
                 "-D_GNU_SOURCE",
                 "-include",

@@ -663,8 +663,35 @@ static void test_names(void)
     CU_ASSERT_FALSE(dl_refusal_is_temporary(DL_REFUSE_JOB));
 }
 
-UNIT_MAIN("wire", {"round trip", test_round_trip_of_every_type_at_its_extremes},
-          {"bytes", test_layout_of_bytes_is_fixed}, {"truncation", test_truncation_at_every_length_is_refused},
+static size_t bytes_set_beside_the_member(void)
+{
+    struct dl_wire_message message = {.type = DL_WIRE_RESUME, .as.resume = {1, 2}};
+    const volatile uint8_t *bytes = (const volatile uint8_t *)&message.as;
+    size_t count = 0;
+    for (size_t i = sizeof message.as.resume; i < sizeof message.as; i++) {
+        count += bytes[i] != 0;
+    }
+    return count;
+}
+
+static void fill_stack(void)
+{
+    volatile uint8_t bytes[2 * sizeof(struct dl_wire_message)];
+    for (size_t i = 0; i < sizeof bytes; i++) {
+        bytes[i] = 0xff;
+    }
+}
+
+/* GCC does this only with the Makefile's ZERO_UNIONS. */
+static void test_an_initializer_clears_the_whole_union(void)
+{
+    fill_stack();
+    CU_ASSERT_EQUAL(bytes_set_beside_the_member(), 0);
+}
+
+UNIT_MAIN("wire", {"initializer", test_an_initializer_clears_the_whole_union},
+          {"round trip", test_round_trip_of_every_type_at_its_extremes}, {"bytes", test_layout_of_bytes_is_fixed},
+          {"truncation", test_truncation_at_every_length_is_refused},
           {"flipped bytes", test_every_flipped_byte_is_refused},
           {"fields in range", test_decoded_fields_are_always_in_range},
           {"header limits", test_header_refuses_oversize_and_nonsense},

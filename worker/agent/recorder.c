@@ -30,13 +30,18 @@
 #define UPLOAD_SECONDS_MAX 900 /* The uploader gives up much sooner unless it advances. */
 #define EXIT_SIGNAL 128
 
-extern const char client_source[], plan_source[], folder_source[], uploader_source[];
-__asm__(".section .rodata\n"
-        "client_source: .incbin \"worker/python/diloco/_core/artifacts.py\"\n.byte 0\n"
-        "plan_source: .incbin \"worker/python/diloco/_core/results_plan.py\"\n.byte 0\n"
-        "folder_source: .incbin \"worker/python/diloco/_core/results_folder.py\"\n.byte 0\n"
-        "uploader_source: .incbin \"worker/python/diloco/_core/uploader.py\"\n.byte 0\n"
-        ".previous\n");
+static const char client_source[] = {
+#embed "worker/python/diloco/_core/artifacts.py" suffix(, 0)
+};
+static const char plan_source[] = {
+#embed "worker/python/diloco/_core/results_plan.py" suffix(, 0)
+};
+static const char folder_source[] = {
+#embed "worker/python/diloco/_core/results_folder.py" suffix(, 0)
+};
+static const char uploader_source[] = {
+#embed "worker/python/diloco/_core/uploader.py" suffix(, 0)
+};
 
 enum { SIGNALS, OUTPUT, ERRORS, WATCHED }; /* Each stream's index is also its descriptor. */
 
