@@ -5,19 +5,22 @@
 # Debian's own PyTorch is too old for sharded models. So there is an environment below build/venv-compat, made from PyPI
 # when it is missing and kept between runs (5.6 GB, over a minute: PyPI's PyTorch for Linux brings CUDA's
 # libraries). PYTORCH=PATH names another Python that has them. Further packages are installed beside it, in
-# build/venv-FIRST, so that others do not get their dependencies.
+# build/venv-FIRST, so that others do not get their dependencies. PYTHON_VERSION=3.11 selects an older Python, for
+# releases that have no build for the newest.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-venv=$PWD/build/venv-compat
+version=${PYTHON_VERSION:-3.15}
+venv=$PWD/build/venv-compat${PYTHON_VERSION:+-$version}
 # The newest versions of worker/python/diloco/_libraries/versions.py.
-packages=(torch==2.16.0 transformers==5.27.1 accelerate==1.16.0 lightning==2.6.6 datasets==5.2.0 peft==0.22.0
+packages=(torch==2.16.0 transformers==5.27.1 accelerate==1.16.0 lightning==2.6.6 datasets==5.3.0 peft==0.22.0
     torchdata==0.11.0 webdataset==1.0.2 numpy torchvision timm pytest rich)
 has_all() { # has_all PYTHON
     # A Python that the user names may have any versions, from PyTorch 2 on.
-    "$1" - "${PYTORCH:-}" "${packages[@]}" 2> /dev/null << 'END'
+    "$1" - "${PYTORCH:-}" "$version" "${packages[@]}" 2> /dev/null << 'END'
 import importlib.metadata
 import sys
-for name, _, pinned in (package.partition("==") for package in sys.argv[2:]):
+assert sys.version.startswith(sys.argv[2] + ".") or sys.argv[1]
+for name, _, pinned in (package.partition("==") for package in sys.argv[3:]):
     assert pinned in ("", importlib.metadata.version(name).partition("+")[0]) or sys.argv[1]
 assert int(importlib.metadata.version("torch").split(".")[0]) >= 2
 END
@@ -30,7 +33,8 @@ if ! has_all "$python"; then
     [ -z "${PYTORCH:-}" ] || { echo "pytorch.sh: PYTORCH=$PYTORCH lacks one of: ${packages[*]%%=*}, with torch 2" >&2; exit 1; }
     echo "making $venv (${packages[*]} from PyPI)" >&2
     rm -rf "$venv"
-    /usr/bin/python3 -m venv "$venv" >&2 # Unlike one from pyenv, Debian's is built with optimizations.
+    base=$(tests/find_python.sh "$version")
+    "$base" -m venv "$venv" >&2
     # Compiling all modules takes as long as installing them, and few are ever imported.
     "$venv/bin/pip" install --quiet --no-cache-dir --no-compile "${packages[@]}" >&2
     PYTHONDONTWRITEBYTECODE='' "$python" -c 'import torch._dynamo, torch.distributed.fsdp, torch.distributed.run' >&2

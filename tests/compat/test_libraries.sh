@@ -19,6 +19,8 @@ oldest=$(tests/pytorch.sh torch==2.6.0 torchvision==0.21.0 transformers==4.48.3 
     datasets==3.2.0 lightning==2.5.0 webdataset==0.2.111 torchdata==0.10.1)
 "$oldest" tests/compat/test_oldest.py "$@"
 "$oldest" tests/integration/test_python_trainers.py "$@" lightning rates
+oldest_jax=$(tests/jax.sh oldest)
+for test in tests/integration/test_jax_*.py; do "$oldest_jax" "$test" "$@"; done
 
 titan=$(tests/pytorch.sh torchtitan==0.4.0)
 "$python" tests/compat/test_roles.py transformers
