@@ -7,7 +7,7 @@
 set -euo pipefail
 here=$(dirname "$0")
 GCC=16
-installed=${XDG_CACHE_HOME:-$HOME/.cache}/diloco-release/gcc-$GCC
+installed=${XDG_CACHE_HOME:-~/.cache}/diloco-release/gcc-$GCC
 
 compiles_c23() { # compiles_c23 COMMAND: #embed is the last part of C23 that the compilers gained.
     $1 -std=gnu23 -E -x c - &> /dev/null <<< $'#ifndef __has_embed\n#error\n#endif'

@@ -15,7 +15,8 @@ ROOT = pathlib.Path(__file__).resolve().parents[2]
 
 def shell(script, folder, code=0):
     environment = {"PATH": f"{folder}/usr/bin:{os.environ['PATH']}", "ROOT": str(ROOT),
-                   "PKG_CONFIG_PATH": f"{folder}/usr/lib/pkgconfig"}
+                   "PKG_CONFIG_PATH": f"{folder}/usr/lib/pkgconfig",
+                   "XDG_CACHE_HOME": os.environ.get("XDG_CACHE_HOME") or str(pathlib.Path.home() / ".cache")}
     done = subprocess.run(["bash", "-ec", script], cwd=folder, env=environment, stdout=subprocess.PIPE,
                           stderr=subprocess.STDOUT, text=True, timeout=1200, check=False)
     check(done.returncode == code, f"{script}: exit code {done.returncode}: {done.stdout[-2000:]}")
@@ -53,9 +54,30 @@ def test_missing_headers_name_their_packages(_build):
         check("  CC " not in said, f"the build started: {said}")
 
 
+def test_an_old_compiler_is_passed_over_or_refused(_build):
+    with tempfile.TemporaryDirectory() as folder:
+        # These two compile everything but C23.
+        shell(r"""mkdir -p usr/bin cache/diloco-release
+            ln -s "$(command -v "$("$ROOT/release/find_compiler.sh")")" new
+            printf '#!/bin/sh\ncase "$*" in *-std=gnu23*) exit 1; esac\nPATH="%s" exec %s "$@"\n' \
+                "$PATH" "$(readlink new)" > usr/bin/gcc
+            chmod +x usr/bin/gcc; cp usr/bin/gcc usr/bin/gcc-16""", folder)
+        make = 'unset CC; PATH=$PWD/usr/bin:$PATH XDG_CACHE_HOME=$PWD/cache make -sC "$ROOT" BUILD="$PWD/build" '
+        said = shell(make, folder, 2)
+        check("'gcc' is too old" in said and "tests/deps.sh build" in said and "  CC " not in said, said)
+        installed = f"{folder}/cache/diloco-release/gcc-16"
+        shell(f"""printf '#!/bin/sh\\nPATH="%s" exec %s "$@"\\n' "$PATH" "$(readlink new)" > {installed}
+            chmod +x {installed}""", folder)
+        flags = shell(make + '"$PWD/build/flags"; cat build/flags', folder)
+        check(flags.startswith(installed + " "), flags)
+        said = shell(make + "CC=gcc", folder, 2)
+        check("'gcc' is too old" in said, f"the compiler that the user named was replaced: {said}")
+
+
 def test_the_users_compiler_flags_and_libraries_are_used(_build):
     with tempfile.TemporaryDirectory() as folder:
-        shell(r"""mkdir -p usr/bin usr/include usr/lib/pkgconfig; ln -s "$(command -v gcc)" usr/bin/gcc
+        shell(r"""mkdir -p usr/bin usr/include usr/lib/pkgconfig
+            ln -s "$(command -v "$("$ROOT/release/find_compiler.sh")")" usr/bin/gcc
             echo 'int yaml_parser_parse(void) { return 0; }' | cc -shared -x c - -o usr/lib/libown.so
             printf 'Name: y\nDescription: y\nVersion: 1\nCflags: -I%s/include\nLibs: -L%s/lib -lown\n' \
                 "$PWD/usr" "$PWD/usr" > usr/lib/pkgconfig/yaml-0.1.pc""", folder)
@@ -70,4 +92,4 @@ def test_the_users_compiler_flags_and_libraries_are_used(_build):
 
 if __name__ == "__main__":
     main([test_make_install, test_the_users_compiler_flags_and_libraries_are_used,
-          test_missing_headers_name_their_packages])
+          test_missing_headers_name_their_packages, test_an_old_compiler_is_passed_over_or_refused])

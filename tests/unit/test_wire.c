@@ -663,9 +663,9 @@ static void test_names(void)
     CU_ASSERT_FALSE(dl_refusal_is_temporary(DL_REFUSE_JOB));
 }
 
-static size_t bytes_set_beside_the_member(void)
+static size_t bytes_set_beside_the_member(uint64_t session)
 {
-    struct dl_wire_message message = {.type = DL_WIRE_RESUME, .as.resume = {1, 2}};
+    struct dl_wire_message message = {.type = DL_WIRE_RESUME, .as.resume = {session, 2}};
     const volatile uint8_t *bytes = (const volatile uint8_t *)&message.as;
     size_t count = 0;
     for (size_t i = sizeof message.as.resume; i < sizeof message.as; i++) {
@@ -686,7 +686,7 @@ static void fill_stack(void)
 static void test_an_initializer_clears_the_whole_union(void)
 {
     fill_stack();
-    CU_ASSERT_EQUAL(bytes_set_beside_the_member(), 0);
+    CU_ASSERT_EQUAL(bytes_set_beside_the_member(1), 0);
 }
 
 UNIT_MAIN("wire", {"initializer", test_an_initializer_clears_the_whole_union},

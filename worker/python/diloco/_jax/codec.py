@@ -22,7 +22,7 @@ SCALING = 64  # Small addends are multiplied by this power of two.
 
 def row(codec: int) -> tuple[int, Any]:
     """Return the length and the dtype of an encoded block."""
-    dtype = np.dtype({FLOAT32: np.int32, BF16: np.int16}.get(codec, np.int8))
+    dtype: np.dtype[Any] = np.dtype({FLOAT32: np.int32, BF16: np.int16}.get(codec, np.int8))
     return BLOCK_BYTES[codec] // dtype.itemsize, dtype
 
 

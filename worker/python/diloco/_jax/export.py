@@ -52,7 +52,8 @@ def load(path: str | os.PathLike[str], params: Any, **declarations: Any) -> Any:
             raise Error(f"{tensor.name} has the shape {tensor.exported_shape} here, and in {place} it "
                         + ("is missing" if values is None else f"has {values.shape}"))
         if tensor.place is None:
-            values = values.reshape([leaf.shape[axis] for axis in tensor.axes]).transpose(np.argsort(tensor.axes))
+            values = values.reshape([leaf.shape[axis] for axis in tensor.axes])
+            values = values.transpose(np.argsort(tensor.axes).tolist())
         else:
             parts.setdefault(tensor.index, []).append(values)
             if len(parts[tensor.index]) < leaf.shape[tensor.place[0]]:
