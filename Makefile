@@ -310,13 +310,12 @@ demo-pytorch:
 	PYTHONPATH=worker/python $(BUILD)/bin/diloco run docs/examples/train.yaml --chaos $(DEMO_CHAOS) --results build/results/demo-pytorch.json \
 	  --evaluator "$(or $(PYTHON),/usr/bin/python3) docs/examples/evaluate.py" -- $(or $(PYTHON),/usr/bin/python3) docs/examples/train.py
 
-# The learners share their compiled programs, and XLA's older code generator takes a fraction of the time.
+# The learners share their compiled programs.
 demo-jax:
 	@tests/deps.sh build demo wheel
 	+@release/build_briefly.sh programs library
 	@mkdir -p build/results
 	python=$$(tests/jax.sh) && JAX_PLATFORMS=cpu JAX_COMPILATION_CACHE_DIR=$(CURDIR)/build/jax-cache \
-	  XLA_FLAGS=--xla_cpu_use_fusion_emitters=false \
 	  JAX_PERSISTENT_CACHE_MIN_COMPILE_TIME_SECS=0 PYTHONPATH=worker/python $(BUILD)/bin/diloco run docs/examples/train_jax.yaml \
 	  --chaos $(DEMO_CHAOS) --results build/results/demo-jax.json \
 	  --evaluator "$$python docs/examples/train_jax.py --evaluate" -- "$$python" docs/examples/train_jax.py

@@ -20,7 +20,7 @@ from jax._src.lib import _jax
 from jax.sharding import NamedSharding, PartitionSpec
 
 __all__ = ["Job", "Shadow", "diloco", "jax", "refusal", "sharded", "whole"]
-QUICK_COMPILATION = {"XLA_FLAGS": "--xla_cpu_use_fusion_emitters=false --xla_backend_optimization_level=0"}
+QUICK_COMPILATION = {"XLA_FLAGS": "--xla_backend_optimization_level=0"}
 
 # Gloo would listen at the host name's address.
 _jax.make_gloo_tcp_collectives = functools.partial(_jax.make_gloo_tcp_collectives, hostname="127.0.0.1")
