@@ -60,8 +60,8 @@ static int parse(const char *command, const char *help, int argc, char **argv, s
 static enum dl_rc source_read(const struct wanted *wanted, struct op_target *target, struct op_view *view,
                               struct dl_err *err)
 {
-    return is_url(wanted->what) ? op_view_from_url(wanted->what, wanted->ca, wanted->token_file, view, err)
-                                : target->ops->view(target, view, err);
+    return target->ops == NULL ? op_view_from_url(wanted->what, wanted->ca, wanted->token_file, view, err)
+                               : target->ops->view(target, view, err);
 }
 
 /* --- status --- */

@@ -11,7 +11,8 @@
 static bool has_other_learner(const struct op_planner *planner, const struct op_slot *except)
 {
     bool has = planner->wanted->remote_learners > 0;
-    for (const struct op_slot *slot = planner->learners; slot < planner->learners + planner->learner_count; slot++) {
+    for (size_t i = 0; i < planner->learner_count; i++) {
+        const struct op_slot *slot = &planner->learners[i];
         has = has || (slot != except && op_slot_is_placed(slot) && !op_slot_is_over_quota(slot));
     }
     return has;

@@ -171,7 +171,7 @@ INLINE void block_int4(float *sums, const uint8_t *const *sources, const float *
         float low = adds ? out[i] : 0.0f;
         float high = adds ? out[i + HALF] : 0.0f;
         for (uint32_t m = 0; m < count; m++) {
-            int32_t pair = pairs[m][i];
+            int32_t pair = pairs[m][i]; // NOLINT(bugprone-signed-char-misuse): the upper code keeps its sign
             low += (float)(((pair & 15) ^ 8) - 8) * scales[m];
             high += (float)(pair >> 4) * scales[m];
         }

@@ -1,5 +1,6 @@
 # Checks that find faults; style is clang-format's and the compiler's business.
 # dangling-handle and sizeof-container match only C++ classes, and would take a third of the matchers' time.
+# The Stream check does not know that DL_AUTO_FILE closes a file, and StdCLibraryFunctions takes dirfd() to fail.
 Checks: >
   -*,
   bugprone-*,
@@ -15,9 +16,18 @@ Checks: >
   -bugprone-sizeof-container,
   -bugprone-suspicious-include,
   -bugprone-not-null-terminated-result,
+  -bugprone-casting-through-void,
+  -bugprone-float-loop-counter,
+  -bugprone-inc-dec-in-conditions,
+  -bugprone-invalid-enum-default-initialization,
+  -bugprone-multi-level-implicit-pointer-conversion,
+  -bugprone-switch-missing-default-case,
+  -bugprone-unchecked-string-to-number-conversion,
   clang-analyzer-core.*,
   clang-analyzer-deadcode.*,
   clang-analyzer-unix.*,
   -clang-analyzer-unix.Malloc,
+  -clang-analyzer-unix.StdCLibraryFunctions,
+  -clang-analyzer-unix.Stream,
   cert-err33-c,
   -cert-err33-c

@@ -86,8 +86,10 @@ gate_tidy() {
     find "$tidy_passed" -type f -mtime +30 -delete
     sources | grep -v '^tests/' | run_tidy || status=1
     # The analyser does not know that CUnit's fatal assertions end a test, nor what was zeroed before it is compared.
-    sources | grep '^tests/' |
-        run_tidy --checks='-clang-analyzer-core.NullDereference,-clang-analyzer-core.NonNullParamChecker,-bugprone-suspicious-memory-comparison' || status=1
+    local off=-clang-analyzer-core.NullDereference,-clang-analyzer-core.NonNullParamChecker,-bugprone-suspicious-memory-comparison
+    # Tests may run shell commands, and leave the errors of realloc and rewind unchecked.
+    off+=,-bugprone-command-processor,-bugprone-suspicious-realloc-usage,-bugprone-unsafe-functions,-clang-analyzer-unix.Errno
+    sources | grep '^tests/' | run_tidy --checks="$off" || status=1
     return $status
 }
 gate_shell() { # Scripts parse, and say what runs them.

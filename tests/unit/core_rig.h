@@ -195,7 +195,7 @@ static inline enum dl_rc rig_hello(struct rig *rig, const struct dl_wire_hello *
 static inline uint32_t rig_join(struct rig *rig, int32_t learner)
 {
     uint32_t member;
-    struct dl_wire_hello hello = rig_hello_of(rig, learner, (uint64_t)(learner + 100));
+    struct dl_wire_hello hello = rig_hello_of(rig, learner, (uint64_t)learner + 100);
     CU_ASSERT_EQUAL_FATAL(rig_hello(rig, &hello, &member), DL_OK);
     CU_ASSERT_FATAL(member < RIG_MEMBERS_MAX);
     uint32_t within = rig->welcome.pull_within_steps;
@@ -208,7 +208,7 @@ static inline uint32_t rig_join(struct rig *rig, int32_t learner)
 static inline enum dl_rc rig_rejoin(struct rig *rig, uint32_t member, int32_t learner, uint32_t *got)
 {
     const struct rig_member *m = &rig->members[member];
-    struct dl_wire_hello hello = rig_hello_of(rig, learner, (uint64_t)(learner + 100));
+    struct dl_wire_hello hello = rig_hello_of(rig, learner, (uint64_t)learner + 100);
     hello.step = m->step;
     hello.tokens = m->tokens;
     for (uint32_t p = 0; p < rig->spec->sync.fragments; p++) {
