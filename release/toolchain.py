@@ -16,7 +16,8 @@ JOBS = f"-j{len(os.sched_getaffinity(0))}"
 FETCH_SOURCES = ROOT / "release/fetch_sources.sh"
 LIBRARY_FLAGS = ("-O2", "-fPIC", "-D_FORTIFY_SOURCE=2", "-fstack-protector-strong")
 WEBSOCKETS_OPTIONS = ("LWS_WITH_STATIC=OFF", "LWS_WITHOUT_TESTAPPS=ON", "LWS_IPV6=ON", "DISABLE_WERROR=ON",
-                      "CMAKE_DISABLE_FIND_PACKAGE_Git=ON", "PKG_CONFIG_EXECUTABLE=/bin/false")
+                      "CMAKE_DISABLE_FIND_PACKAGE_Git=ON", "PKG_CONFIG_EXECUTABLE=/bin/false",
+                      "CMAKE_POLICY_VERSION_MINIMUM=3.5")  # CMake 4 refuses the older one that libwebsockets names.
 RECIPE = 1  # Raise this when _fill_prefix changes, so that cached libraries are rebuilt.
 
 
