@@ -43,7 +43,10 @@ def libraries(program):
             fail(f"{program} needs a library that this machine does not have:{line}")
         match = re.search(r"(?:=> )?(/\S+) \(0x", line)
         if match:
-            found.add(match.group(1))
+            found.add(os.path.normpath(match.group(1)))
+    # The loader needs its cache for folders that ld.so.conf adds, such as that of a GCC beside the system's.
+    if any(not path.startswith(("/lib", "/usr/lib")) for path in found):
+        found.add("/etc/ld.so.cache")
     return found
 
 
