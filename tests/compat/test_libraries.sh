@@ -4,25 +4,28 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 export HF_HUB_OFFLINE=1
+# Old releases get a Python of their time.
+old_pytorch() { PYTHON_VERSION=3.11 tests/pytorch.sh "$@"; }
 python=$(tests/pytorch.sh)
+old_python=$(old_pytorch)
 for release in "4.48.3 0.21.4" "4.57.6 0.22.1"; do
     read -r transformers tokenizers <<< "$release"
     packages=$PWD/build/transformers-$transformers
-    [ -d "$packages/transformers" ] || "$python" -m pip install --quiet --no-deps --no-compile --target "$packages" \
-        "transformers==$transformers" "tokenizers==$tokenizers" huggingface_hub==0.36.0 accelerate==1.10.1 peft==0.14.0 \
-        datasets==3.6.0
+    [ -d "$packages/transformers" ] || "$old_python" -m pip install --quiet --no-deps --no-compile \
+        --target "$packages" "transformers==$transformers" "tokenizers==$tokenizers" huggingface_hub==0.36.0 \
+        accelerate==1.10.1 peft==0.14.0 datasets==3.6.0
     echo "transformers $transformers"
-    PYTHONPATH=$packages "$python" tests/integration/test_python_trainers.py "$@" trainer rates restarts frozen
-    PYTHONPATH=$packages "$python" tests/integration/test_python_adapters.py "$@"
+    PYTHONPATH=$packages "$old_python" tests/integration/test_python_trainers.py "$@" trainer rates restarts frozen
+    PYTHONPATH=$packages "$old_python" tests/integration/test_python_adapters.py "$@"
 done
-oldest=$(tests/pytorch.sh torch==2.6.0 torchvision==0.21.0 transformers==4.48.3 accelerate==1.3.0 peft==0.14.0 \
+oldest=$(old_pytorch torch==2.6.0 torchvision==0.21.0 transformers==4.48.3 accelerate==1.3.0 peft==0.14.0 \
     datasets==3.2.0 lightning==2.5.0 webdataset==0.2.111 torchdata==0.10.1)
 "$oldest" tests/compat/test_oldest.py "$@"
 "$oldest" tests/integration/test_python_trainers.py "$@" lightning rates
 oldest_jax=$(tests/jax.sh oldest)
 for test in tests/integration/test_jax_*.py; do "$oldest_jax" "$test" "$@"; done
 
-titan=$(tests/pytorch.sh torchtitan==0.4.0)
+titan=$(PYTHON_VERSION=3.14 tests/pytorch.sh torchtitan==0.4.0) # It needs Grain, which has no build for 3.15.
 "$python" tests/compat/test_roles.py transformers
 "$titan" tests/compat/test_roles.py torchtitan
 "$titan" tests/compat/test_optimizers.py "$@" torchtitan
@@ -37,23 +40,33 @@ stacks=$(tests/pytorch.sh diffusers==0.44.0 sentence-transformers==6.3.0 litdata
     zstd catalogue
 "$stacks" tests/compat/test_stacks.py "$@"
 # Its own choice of OpenCV needs a display's libraries.
-yolo=$(tests/pytorch.sh ultralytics==8.4.190 --no-deps --no-compile)
+yolo=$(tests/pytorch.sh ultralytics==8.4.255 --no-deps --no-compile)
 "$yolo" -m pip install --quiet --no-compile --no-warn-conflicts opencv-python-headless matplotlib polars
 "$yolo" tests/compat/test_ultralytics.py "$@"
 
 trackers=$(tests/pytorch.sh mlflow-skinny==3.19.0 wandb==0.32.0)
 "$trackers" tests/compat/test_trackers.py "$@"
 "$trackers" tests/compat/test_tracker_outages.py "$@"
-"$(tests/pytorch.sh wandb==0.21.3 mlflow-skinny==2.20.4)" tests/compat/test_trackers.py "$@" trainer outside
-"$(tests/pytorch.sh llamafactory==0.9.5 kernels==0.12.1)" tests/compat/test_tools.py "$@" llamafactory
+"$(old_pytorch wandb==0.21.3 mlflow-skinny==2.20.4)" tests/compat/test_trackers.py "$@" trainer outside
+# LLaMA-Factory requires datasets 4.0 or older, which fails on Python 3.14 and later.
+"$(old_pytorch llamafactory==0.9.5 kernels==0.12.1)" tests/compat/test_tools.py "$@" llamafactory
 # Axolotl's own requirements would bring another PyTorch and many GPU kernels.
-axolotl=$(tests/pytorch.sh axolotl==0.19.0 --no-deps transformers==5.16.1 huggingface_hub==1.17.0 peft==0.20.0 \
-    accelerate==1.13.0 datasets==4.8.4 trl==1.9.0 'kernels<0.17' bitsandbytes==0.50.2 torchao==0.17.0 \
+check_axolotl() { # check_axolotl PYTHON MISTRAL_COMMON ARGUMENT...
+    "$1" -m pip install --quiet --no-compile --no-warn-conflicts httpx kernels-data addict fire colorama numba \
+        evaluate==0.4.1 art python-dotenv posthog==6.7.11 wandb einops "mistral-common==$2" fastcore nvidia-ml-py \
+        sentencepiece scipy
+    "$1" tests/compat/test_tools.py "${@:3}" axolotl
+}
+# The mistral-common that it pins refuses Python 3.15.
+axolotl=$(PYTHON_VERSION=3.14 tests/pytorch.sh axolotl==0.21.0 --no-deps transformers==5.20.1 huggingface_hub==1.31.0 \
+    peft==0.21.2 accelerate==1.15.0 datasets==5.0.1 trl==1.14.1 'kernels<0.18' bitsandbytes==0.50.2 torchao==0.18.0 \
     axolotl-contribs-lgpl==0.0.7 axolotl-contribs-mit==0.0.6)
-"$axolotl" -m pip install --quiet --no-compile --no-warn-conflicts httpx kernels-data addict fire colorama numba \
-    evaluate==0.4.1 art python-dotenv posthog==6.7.11 wandb einops mistral-common==1.11.5 fastcore nvidia-ml-py \
-    sentencepiece scipy
-"$axolotl" tests/compat/test_tools.py "$@" axolotl
+check_axolotl "$axolotl" 1.12.0 "$@"
+# An environment is named after its first package, so that differs here.
+axolotl=$(old_pytorch trl==1.9.0 axolotl==0.19.0 --no-deps transformers==5.16.1 huggingface_hub==1.17.0 peft==0.20.0 \
+    accelerate==1.13.0 datasets==4.8.4 'kernels<0.17' bitsandbytes==0.50.2 torchao==0.17.0 \
+    axolotl-contribs-lgpl==0.0.7 axolotl-contribs-mit==0.0.6)
+check_axolotl "$axolotl" 1.11.5 "$@"
 
 tests/deps.sh deepspeed
 "$(tests/pytorch.sh deepspeed==0.20.4)" tests/compat/test_deepspeed_zero.py "$@"
