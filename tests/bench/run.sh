@@ -14,7 +14,9 @@ run() {
         scale) python=$(tests/pytorch.sh) || return ;;
         jax) python=$(tests/jax.sh) || return ;;
         links | large | elastic)
-            python=$(tests/pytorch.sh torchft==0.2.0 opentelemetry-exporter-otlp-proto-http==1.45.3) || return ;;
+            # torchft has no build for Python 3.14 or later, and imports a class that OpenTelemetry 1.46.2 lacks.
+            python=$(PYTHON_VERSION=3.11 tests/pytorch.sh torchft==0.2.0 \
+                opentelemetry-exporter-otlp-proto-http==1.45.3) || return ;;
     esac
     if [ -e "tests/bench/bench_$1.c" ]; then
         "$build/bench/$1" && tests/bench/figures.py "$results/$1.json"
