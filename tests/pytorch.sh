@@ -5,12 +5,12 @@
 # Debian's own PyTorch is too old for sharded models. So there is an environment below build/venv-compat, made from PyPI
 # when it is missing and kept between runs (5.6 GB, over a minute: PyPI's PyTorch for Linux brings CUDA's
 # libraries). PYTORCH=PATH names another Python that has them. Further packages are installed beside it, in
-# build/venv-FIRST, so that others do not get their dependencies. PYTHON_VERSION=3.11 selects an older Python, for
+# build/venv-FIRST, so that others do not get their dependencies. VENV_PYTHON=3.11 selects an older Python, for
 # releases that have no build for the newest.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-version=${PYTHON_VERSION:-3.15}
-venv=$PWD/build/venv-compat${PYTHON_VERSION:+-$version}
+version=${VENV_PYTHON:-3.15}
+venv=$PWD/build/venv-compat${VENV_PYTHON:+-$version}
 # The newest versions of worker/python/diloco/_libraries/versions.py.
 packages=(torch==2.16.0 transformers==5.27.1 accelerate==1.16.0 lightning==2.6.6 datasets==5.3.0 peft==0.22.0
     torchdata==0.11.0 webdataset==1.0.2 numpy torchvision timm pytest rich)

@@ -18,7 +18,7 @@ PYTHONS = {"torchtitan": "3.14", "nanochat": "3.14"}  # Grain and rustbpe have n
 
 def passes(name, build):
     script, *packages = ENVIRONMENTS[name]
-    version = {"PYTHON_VERSION": PYTHONS[name]} if name in PYTHONS else {}
+    version = {"VENV_PYTHON": PYTHONS[name]} if name in PYTHONS else {}
     python = subprocess.check_output([TESTS / script, *packages], text=True, env=os.environ | version).strip()
     return subprocess.run([python, TESTS / "compat" / f"test_{name}.py", "--build", build], check=False).returncode == 0
 

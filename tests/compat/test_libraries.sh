@@ -5,7 +5,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 export HF_HUB_OFFLINE=1
 # Old releases get a Python of their time.
-old_pytorch() { PYTHON_VERSION=3.11 tests/pytorch.sh "$@"; }
+old_pytorch() { VENV_PYTHON=3.11 tests/pytorch.sh "$@"; }
 python=$(tests/pytorch.sh)
 old_python=$(old_pytorch)
 for release in "4.48.3 0.21.4" "4.57.6 0.22.1"; do
@@ -25,7 +25,7 @@ oldest=$(old_pytorch torch==2.6.0 torchvision==0.21.0 transformers==4.48.3 accel
 oldest_jax=$(tests/jax.sh oldest)
 for test in tests/integration/test_jax_*.py; do "$oldest_jax" "$test" "$@"; done
 
-titan=$(PYTHON_VERSION=3.14 tests/pytorch.sh torchtitan==0.4.0) # It needs Grain, which has no build for 3.15.
+titan=$(VENV_PYTHON=3.14 tests/pytorch.sh torchtitan==0.4.0) # It needs Grain, which has no build for 3.15.
 "$python" tests/compat/test_roles.py transformers
 "$titan" tests/compat/test_roles.py torchtitan
 "$titan" tests/compat/test_optimizers.py "$@" torchtitan
@@ -58,7 +58,7 @@ check_axolotl() { # check_axolotl PYTHON MISTRAL_COMMON ARGUMENT...
     "$1" tests/compat/test_tools.py "${@:3}" axolotl
 }
 # The mistral-common that it pins refuses Python 3.15.
-axolotl=$(PYTHON_VERSION=3.14 tests/pytorch.sh axolotl==0.21.0 --no-deps transformers==5.20.1 huggingface_hub==1.31.0 \
+axolotl=$(VENV_PYTHON=3.14 tests/pytorch.sh axolotl==0.21.0 --no-deps transformers==5.20.1 huggingface_hub==1.31.0 \
     peft==0.21.2 accelerate==1.15.0 datasets==5.0.1 trl==1.14.1 'kernels<0.18' bitsandbytes==0.50.2 torchao==0.18.0 \
     axolotl-contribs-lgpl==0.0.7 axolotl-contribs-mit==0.0.6)
 check_axolotl "$axolotl" 1.12.0 "$@"
