@@ -9,7 +9,8 @@ if [ ! -e "$tree/built" ]; then
     git cat-file -e "$1" || { echo "old_tree: commit $1 is missing; run git fetch --unshallow" >&2; exit 1; }
     mkdir -p "$tree"
     git archive "$1" | tar -x -C "$tree"
-    make -C "$tree" -j"$(nproc)" SAN= DEBUG= all > /dev/null
+    # A newer compiler's warnings must not fail the build of an old version.
+    make -C "$tree" -j"$(nproc)" SAN= DEBUG= WARN=-w all > /dev/null
     touch "$tree/built"
 fi
 echo "$tree"
