@@ -16,6 +16,7 @@
 /* How the warning about merged pushes that disagree begins. It can last for a whole run, so any other replaces it. */
 #define DL_WARNING_DISSENT "merging pushes that disagree with the others'"
 #define DL_WARNING_HELD_BACK "the guard limits learner"
+#define DL_WARNING_REFUSED " was refused: " /* Between a learner's name and the reason. */
 /* What follows the ids in the warnings about broken learners. */
 #define DL_WARNING_PULLED "pulled the model away"
 #define DL_WARNING_IDLE "moves nothing"

@@ -7,6 +7,7 @@
 #include "common/clock.h"
 #include "common/hash/hash.h"
 #include "common/mem.h"
+#include "common/merged_share.h"
 #include "common/text/time_text.h"
 
 #define LOSSES_SHOWN 5u
@@ -64,14 +65,24 @@ void op_outcome_announce(const struct op_outcome *outcome, struct op_told *told,
     }
 }
 
-/* A warning's figures change all the time, so its kind is the text before the first one. */
+/* A warning's figures change all the time, so its kind is the text before the first one. A refusal begins with a
+ * numbered name, so its kind is its reason. */
+static uint64_t kind_of(const char *warning)
+{
+    const char *reason = strstr(warning, DL_WARNING_REFUSED);
+    if (reason != NULL && reason < warning + strcspn(warning, ";")) {
+        return dl_hash64(reason, strcspn(reason, ";"), 0);
+    }
+    return dl_hash64(warning, strcspn(warning, "0123456789"), 0);
+}
+
 bool op_status_warning_is_news(struct op_status_warnings *seen, const char *warning)
 {
     if (warning[0] == 0) {
         seen->count = 0;
         return false;
     }
-    uint64_t kind = dl_hash64(warning, strcspn(warning, "0123456789"), 0);
+    uint64_t kind = kind_of(warning);
     for (uint32_t i = 0; i < DL_MIN(seen->count, OP_WARNING_KINDS_MAX); i++) {
         if (seen->kinds[i] == kind) {
             return false;

@@ -9,6 +9,7 @@
 #include "common/clock.h"
 #include "common/log.h"
 #include "common/mem.h"
+#include "common/merged_share.h"
 #include "syncer/server/fragments.h"
 #include "syncer/server/history.h"
 #include "syncer/server/incoming.h"
@@ -40,7 +41,7 @@ void sy_conn_bind(struct sy_conn *conn, uint32_t member)
 
 void sy_conns_note_refusal(struct sy_server *server, const char *uid, const char *text)
 {
-    snprintf(server->conns->refusal, sizeof server->conns->refusal, "%.64s was refused: %s", uid, text);
+    snprintf(server->conns->refusal, sizeof server->conns->refusal, "%.64s" DL_WARNING_REFUSED "%s", uid, text);
     server->conns->refusal_ns = server->now_ns;
     server->counters.refusals++;
 }

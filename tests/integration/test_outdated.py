@@ -168,7 +168,12 @@ def damaged_run(build):
 
 def test_a_site_waits_with_abandoned_code(build):
     with damaged_run(build) as home:
-        home.run("--resume", "run", "--checkpoint", "sound", "--", *LEASER, "code=b2")
+        # The site comes before the owner's learner, so that it is refused for one reason and then for another.
+        gate = home.folder / "gate"
+        held = ("sh", "-c", 'until [ -e "$0" ]; do sleep 0.1; done; exec "$@"', str(gate))
+        home.run("--resume", "run", "--checkpoint", "sound", "--", *held, *LEASER, "code=b2")
+        wait(lambda: "site lab has code from before a rollback" in home.read("run.out"), 60, "the first refusal")
+        gate.touch()
         for side in ("run", "lab"):
             wait(lambda at=side: "site lab has code that the owner abandoned" in home.read(f"{at}.out"), 60, side)
         home.invite("own")

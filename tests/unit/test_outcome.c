@@ -161,9 +161,17 @@ static void test_a_displaced_warning_is_no_news(void)
     static const struct {
         const char *warning;
         bool is_news;
-    } statuses[] = {{"only 75 % is merged", true},  {"only 70 % is merged", false},  {"learner 0 is refused", true},
-                    {"only 65 % is merged", false}, {"learner 0 is refused", false}, {"", false},
-                    {"only 60 % is merged", true}};
+    } statuses[] = {{"only 75 % is merged", true},
+                    {"only 70 % is merged", false},
+                    {"learner 0 is refused", true},
+                    {"only 65 % is merged", false},
+                    {"learner 0 is refused", false},
+                    {"", false},
+                    {"only 60 % is merged", true},
+                    {"learner-500.1 was refused: site lab1 waits for the owner", true},
+                    {"learner-501.2 was refused: site lab1 waits for the owner; only 50 % is merged", false},
+                    {"learner-500.1 was refused: site lab1 has abandoned code", true},
+                    {"learner-502.1 was refused: site lab2 has abandoned code", true}};
     struct op_status_warnings seen = {0};
     for (size_t i = 0; i < DL_COUNT_OF(statuses); i++) {
         CU_ASSERT_EQUAL(op_status_warning_is_news(&seen, statuses[i].warning), statuses[i].is_news);
