@@ -14,7 +14,9 @@ static uint64_t hash_whole(const void *bytes, size_t size, uint64_t seed)
 
 static void stream_init(struct dl_hash_stream *stream, uint64_t seed)
 {
-    XXH_errorcode code = XXH3_64bits_reset_withSeed((XXH3_state_t *)(void *)stream, seed);
+    XXH3_state_t *state = (XXH3_state_t *)(void *)stream;
+    XXH3_INITSTATE(state); /* Otherwise the reset may trust what the memory held before. */
+    XXH_errorcode code = XXH3_64bits_reset_withSeed(state, seed);
     assert(code == XXH_OK);
 }
 

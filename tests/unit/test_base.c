@@ -112,6 +112,23 @@ static void test_hash_is_the_same_in_pieces_and_on_every_processor(void)
     CU_ASSERT_TRUE(dl_isa_force(best));
 }
 
+/* A stream is on the stack, where the rest of an earlier one with the same seed may lie. */
+static void test_hash_stream_ignores_its_earlier_content(void)
+{
+    static const uint8_t bytes[5000] = {1};
+    static struct dl_hash_stream stream;
+    dl_hash_stream_init(&stream, 77);
+    for (size_t at = 0; at < sizeof stream.state; at += sizeof(uint64_t)) {
+        uint64_t word;
+        memcpy(&word, stream.state + at, sizeof word);
+        word = word == 0 || word == 77 ? word : ~word;
+        memcpy(stream.state + at, &word, sizeof word);
+    }
+    dl_hash_stream_init(&stream, 77);
+    dl_hash_stream_add(&stream, bytes, sizeof bytes);
+    CU_ASSERT_EQUAL(dl_hash_stream_result(&stream), dl_hash64(bytes, sizeof bytes, 77));
+}
+
 /* Whole to its last byte, where it is said to be, and given back. */
 static void test_large_memory(void)
 {
@@ -168,4 +185,5 @@ UNIT_MAIN("base", {"err text and wrap", test_err_text_and_wrap}, {"err cut", tes
           {"few lines", test_lines_that_others_cause_are_few}, {"rng known answer", test_rng_known_answer},
           {"rng moments", test_rng_moments_and_bounds}, {"hash", test_hash_is_xxh3},
           {"hash in pieces", test_hash_is_the_same_in_pieces_and_on_every_processor},
-          {"large memory", test_large_memory}, {"identity of data", test_data_identities_say_what_differs})
+          {"hash in used memory", test_hash_stream_ignores_its_earlier_content}, {"large memory", test_large_memory},
+          {"identity of data", test_data_identities_say_what_differs})
