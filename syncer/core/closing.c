@@ -32,8 +32,21 @@ static bool awaits_mover(const struct sy_core *core, const struct sy_round *roun
     return may_come && !round->final;
 }
 
+/* Whether a learner has trained for an interval, and cannot push because the round holds its predecessor's push. */
+static bool holds_up_successor(const struct sy_core *core, uint32_t local)
+{
+    for (uint32_t m = 0; m < core->roster.end; m++) {
+        if (sy_is_training(&core->roster.members[m]) &&
+            core->reports.members[m].copies[local].steps >= sy_steady_interval(&core->links) &&
+            sy_exchange_holds_predecessor(&core->exchange, local, m)) {
+            return true;
+        }
+    }
+    return false;
+}
+
 /* A push that missed an earlier round comes at once, and would close the round on those that set its pace. So carried
- * pushes count only once a fresh one is here, or none can come. */
+ * pushes count only once a fresh one is here, none can come, or they hold up a learner that could give one. */
 static bool has_quorum(const struct sy_core *core, uint32_t local)
 {
     const struct sy_round *round = &core->rounds.at[local];
@@ -44,7 +57,8 @@ static bool has_quorum(const struct sy_core *core, uint32_t local)
             fresh += sy_rules_of(&core->exchange, m)->is_fresh(&core->exchange, local, m);
         }
     }
-    return (fresh > 0 || round->outstanding == 0 || round->final) && fresh + carried >= need &&
+    return fresh + carried >= need &&
+           (fresh > 0 || round->outstanding == 0 || round->final || holds_up_successor(core, local)) &&
            !awaits_mover(core, round);
 }
 

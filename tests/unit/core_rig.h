@@ -25,6 +25,7 @@ struct rig_member { /* As the learner would know it. */
     uint64_t busy_ns, transfer;
     uint32_t pull_within; /* As the last PULL said. */
     uint64_t pull_by;     /* It stands from this step on until it is pulled; 0: it does not. */
+    bool is_leaving;
 };
 
 struct rig {
@@ -232,6 +233,7 @@ static inline void rig_meta(struct rig *rig, uint32_t member)
                                 .step_ns = (uint64_t)rig->step_ns,
                                 .busy_ns = m->busy_ns,
                                 .waited_ns = m->waited_ns,
+                                .is_leaving = m->is_leaving,
                                 .awaits_pull = m->pull_by > 0 && m->step >= m->pull_by};
     for (uint32_t p = 0; p < rig->spec->sync.fragments; p++) {
         meta.fragments[meta.fragment_count++] =

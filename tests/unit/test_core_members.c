@@ -1,5 +1,6 @@
 /* Tests the syncer's core on who may join, who is who after restarts and reconnects, who still takes part, and from
  * whom a joiner may take its state. */
+#include "common/mem.h"
 #include "tests/unit/core_rig.h"
 
 static void test_refusals(void)
@@ -418,6 +419,55 @@ static void test_predecessors_push_gives_way(void)
     rig_free(rig);
 }
 
+/* Learner 1 is preempted and leaves its last pushes, while learner 0 is in a step that never ends. Returns the steps
+ * that a newcomer with the id `learner` takes until a merge begins, or `most`. */
+static uint32_t steps_until_a_merge(int32_t learner, uint32_t quorum, uint32_t most)
+{
+    struct rig *rig = rig_spec();
+    rig->features = DL_FEATURE_OPTIONS | DL_FEATURE_ADAPTIVE | DL_FEATURE_FLUSH;
+    rig->spec->sync.quorum = (struct dl_count_or_percent){.value = quorum};
+    rig_seed(rig_start(rig), 2);
+    rig_step(rig, 0);
+    rig->members[1].is_leaving = true;
+    rig_step(rig, 1);
+    uint64_t rounds[4];
+    for (uint32_t p = 0; p < DL_COUNT_OF(rounds); p++) {
+        CU_ASSERT_PTR_NOT_NULL_FATAL(rig_pull(rig, 1, p));
+        rounds[p] = rig_pull(rig, 1, p)->round;
+    }
+    for (uint32_t p = 0; p < DL_COUNT_OF(rounds); p++) {
+        CU_ASSERT_EQUAL_FATAL(rig_push(rig, 1, p, rounds[p], 1), DL_VERDICT_ACCEPTED);
+    }
+    sy_core_on_leave(rig->core, rig->now_ns, 1, SY_LEAVE_PREEMPTED);
+    rig_event(rig);
+    struct dl_wire_hello hello = rig_hello_of(rig, learner, 7777);
+    uint32_t member, steps = 0;
+    CU_ASSERT_EQUAL_FATAL(rig_hello(rig, &hello, &member), DL_OK);
+    rig->members[member] = (struct rig_member){.pull_within = DL_UNBOUNDED};
+    for (uint32_t p = 0; p < DL_COUNT_OF(rounds); p++) {
+        rig_apply(rig, member, p);
+    }
+    for (; steps < most && rig_count(rig, SY_ACT_MERGE) == 0; steps++) {
+        rig->now_ns += rig->step_ns;
+        rig_step(rig, member);
+        for (uint32_t p = 0; p < DL_COUNT_OF(rounds); p++) {
+            if (rig_pull(rig, member, p) != NULL) {
+                rig_push(rig, member, p, rig_pull(rig, member, p)->round, 1);
+            }
+        }
+    }
+    rig_free(rig);
+    return steps;
+}
+
+/* A successor cannot answer a round that holds its predecessor's push. The others have one interval to do so. */
+static void test_a_stalled_learner_does_not_hold_up_a_successor(void)
+{
+    CU_ASSERT_EQUAL(steps_until_a_merge(1, 1, 40), 8);
+    CU_ASSERT(steps_until_a_merge(2, 1, 40) < 8);
+    CU_ASSERT_EQUAL(steps_until_a_merge(1, 2, 40), 40); /* The quorum still holds. */
+}
+
 static void test_reconnect_keeps_counters_and_counts_nothing_twice(void)
 {
     struct rig *rig = rig_start(rig_spec());
@@ -764,6 +814,7 @@ UNIT_MAIN("core_members", {"refusals", test_refusals}, {"full", test_full_is_ref
           {"a later start", test_a_later_start_takes_the_place_at_once},
           {"newer incarnation", test_newer_incarnation_supersedes},
           {"predecessor's push", test_predecessors_push_gives_way},
+          {"successor beside a stalled learner", test_a_stalled_learner_does_not_hold_up_a_successor},
           {"reconnects count nothing twice", test_reconnect_keeps_counters_and_counts_nothing_twice},
           {"joiner gets what it lacks", test_joiner_gets_what_it_lacks_before_it_is_pulled},
           {"liveness", test_liveness_is_by_frames_not_by_steps}, {"deadline", test_deadline_is_the_earliest_silence},
