@@ -45,17 +45,10 @@ def write_assets():
 
 
 def run(module, settings):
-    def keep_pace(*_):
-        """A pause must not outlast the start of the others, or they use up the budget while a round waits for it."""
-        end = time.monotonic() + pause
-        time.sleep(0.01)
-        while time.monotonic() < end and not os.path.exists("hurry"):
-            time.sleep(0.01)
-
     name = f"{os.environ['DILOCO_UID']}.yaml"
     pathlib.Path(name).write_text(json.dumps(SHARED | settings))
     pause = 6 if name == "first.yaml" else 0.5  # The budget must last until the others have started.
-    register_optimizer_step_post_hook(keep_pace)
+    register_optimizer_step_post_hook(lambda *_: time.sleep(0.01 if os.path.exists("hurry") else pause))
     sys.argv = [module, name]
     runpy.run_module(module, run_name="__main__")
 
