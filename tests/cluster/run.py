@@ -1,4 +1,4 @@
-#!/usr/bin/env python3
+#!/usr/bin/python3
 """Runs the cluster tests: run.py --build build/san-address [TEST...]
 
 Without KUBECONFIG: brings a cluster up on this machine (root), imports the images of BUILD/images, and takes it down
