@@ -56,17 +56,17 @@ def test_missing_headers_name_their_packages(_build):
 
 def test_an_old_compiler_is_passed_over_or_refused(_build):
     with tempfile.TemporaryDirectory() as folder:
-        # These two compile everything but C23.
+        # These two compile everything but C23. They leave this folder out of PATH, or ccache would call them again.
         shell(r"""mkdir -p usr/bin cache/diloco-release
             ln -s "$(command -v "$("$ROOT/release/find_compiler.sh")")" new
             printf '#!/bin/sh\ncase "$*" in *-std=gnu23*) exit 1; esac\nPATH="%s" exec %s "$@"\n' \
-                "$PATH" "$(readlink new)" > usr/bin/gcc
+                "${PATH#*:}" "$(readlink new)" > usr/bin/gcc
             chmod +x usr/bin/gcc; cp usr/bin/gcc usr/bin/gcc-16""", folder)
         make = 'unset CC; PATH=$PWD/usr/bin:$PATH XDG_CACHE_HOME=$PWD/cache make -sC "$ROOT" BUILD="$PWD/build" '
         said = shell(make, folder, 2)
         check("'gcc' is too old" in said and "tests/deps.sh build" in said and "  CC " not in said, said)
         installed = f"{folder}/cache/diloco-release/gcc-16"
-        shell(f"""printf '#!/bin/sh\\nPATH="%s" exec %s "$@"\\n' "$PATH" "$(readlink new)" > {installed}
+        shell(f"""printf '#!/bin/sh\\nPATH="%s" exec %s "$@"\\n' "${{PATH#*:}}" "$(readlink new)" > {installed}
             chmod +x {installed}""", folder)
         flags = shell(make + '"$PWD/build/flags"; cat build/flags', folder)
         check(flags.startswith(installed + " "), flags)
