@@ -128,7 +128,8 @@ class Checkout:
 
 def files(*folders):
     found = (path for folder in folders for path in (ROOT / folder).rglob("*"))
-    return [path.relative_to(ROOT) for path in found if path.is_file() and "__pycache__" not in path.parts]
+    return [path.relative_to(ROOT) for path in found
+            if path.is_file() and "__pycache__" not in path.parts and path.name != "saved.jsonl"]
 
 
 @contextlib.contextmanager
@@ -238,6 +239,39 @@ def test_a_failure_stands_until_it_is_run_by_name(build):
         tree.expect(True, set(), says=f"FLAKY integration-basic/a (its failure: {log})")
         tree.expect(True, set(), says="tests have passed (2 flaky)")
         check("AssertionError" in log.read_text(), log.read_text())
+
+
+def test_results_move_to_another_machine_with_their_failures(build):
+    def verdict(command, says, code=0):
+        process = tree.start("tests/verdict/verdict.py", command)
+        output = process.communicate(timeout=stretched(60))[0]
+        check(process.returncode == code and says in output, output)
+
+    with small_checkout() as tree:
+        verdict("load", "there is no tests/verdict/saved.jsonl", 1)
+        tree.edit("build/fail-sim")
+        tree.edit("build/fail-a")
+        tree.expect(False, {"a", "b", "u"} | OTHERS)
+        (tree.root / "build/fail-a").unlink()
+        tree.expect(False, {"a"}, "verdict", "ONLY=integration-basic/a")
+        verdict("save", "saved 33 results")
+        shutil.rmtree(tree.record)
+        (tree.root / "build/fail-sim").unlink()
+        verdict("report", "33 of 33 tests have not passed", 1)
+        verdict("save", "load them first", 1)
+        tree.edit("tests/integration/test_b.py")
+        tree.edit("build/fail-fuzz")
+        tree.expect(False, {"fuzz"}, "verdict", "ONLY=fuzz")
+        verdict("load", "32 of the 33 results")
+        output = tree.expect(False, {"b"}, says="RAN ON ANOTHER MACHINE integration-basic: a\n")
+        check(all(text in output for text in ("FAIL sim", "FAIL fuzz", "FLAKY integration-basic/a")), output)
+        (tree.root / "build/fail-fuzz").unlink()
+        tree.expect(False, {"fuzz"}, "verdict", "ONLY=fuzz")
+        tree.expect(True, {"sim"}, "verdict", "ONLY=sim", says="(3 flaky)")
+        tree.edit("product.c")
+        verdict("load", "0 of the 33 results")
+        tree.edit("tests/verdict/saved.jsonl", "<<<<<<< HEAD\n")
+        verdict("load", "restore the file with git", 1)
 
 
 def test_a_file_with_an_older_time_is_built_before_it_is_recorded(build):

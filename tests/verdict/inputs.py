@@ -25,7 +25,8 @@ FOLLOWED = ("tests/", "docs/", "release/")
 UNIT_DATA = ("crds/", "helm/", "tests/fuzz/corpus/")
 # Every runner reads the durations, but only for its timeouts, and they are rewritten after each release.
 NO_INPUT = ("tests/durations.txt", "tests/verdict/")
-BASES = "tests/verdict/bases.txt"  # The verdict writes it, so it is not even an input of the checks of the whole tree.
+# The verdict writes these, so they are not even inputs of the checks of the whole tree.
+BASES, SAVED = "tests/verdict/bases.txt", "tests/verdict/saved.jsonl"
 OWN_TEST = re.compile(r"tests/\w+/(test|long|fuzz)_\w+\.(c|py|sh)$")
 CODE = (".py", ".sh", ".c", ".h")
 FILE_NAME = re.compile(r"(?<![\w./-])[\w./-]*\w\.\w+")
@@ -76,7 +77,7 @@ class Tree:
             self.cache = json.loads(self.cache_file.read_text())
         if self.cache.get("") != (rules := hashlib.sha256(pathlib.Path(__file__).read_bytes()).hexdigest()):
             self.cache = {"": rules}
-        self.files = {path: entry for path in listed if path != BASES and (entry := self.read(path))}
+        self.files = {path: entry for path in listed if path not in (BASES, SAVED) and (entry := self.read(path))}
         self.product = {path for path in self.files if is_product(path) or re.fullmatch(r"tests/\w+\.sh", path)}
         self.by_name: dict[str, list[str]] = {}
         for path in self.files:

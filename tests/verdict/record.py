@@ -155,7 +155,8 @@ class Run:
             known = results(test)
             if keys[0] not in known and keys[-1] in known:  # The change has not reached its program.
                 store_if_unchanged(tree, test, keys, int(os.environ["TESTS_BEGAN"]), known[keys[-1]])
-        states = {state_of(test, keys[-1]) for test, keys in tests}
+        # A result from another machine has no key for the program.
+        states = {state_of(test, keys[-1] if keys[-1] in results(test) else keys[0]) for test, keys in tests}
         return "failed" if "failed" in states else "passed" if states <= {"passed", "flaky"} else "run"
 
     def note(self, results_by_path: dict[str, Result]) -> None:

@@ -8,6 +8,7 @@ import record
 from catalog import Test
 from inputs import Tree
 from small_fix import LINES_MAX, WHOLE_SUITES, Fix
+from transfer import LOADED
 
 STATES = ("passed", "flaky", "failed", "skipped", "not run")
 NAMES_SHOWN = 12
@@ -55,6 +56,7 @@ def print_details(tests: list[Test], found: Found, again: str) -> None:
     for test, result in results:
         if result.state == "flaky":
             print(f"FLAKY {test.name} (its failure: {record.failure_log(test)})")
+    print_names("RAN ON ANOTHER MACHINE", [test for test, result in results if result.log == LOADED])
     print_names("NOT RUN", [test for test in tests if test.name not in found])
     for test, result in results:
         if not result.passed:

@@ -13,7 +13,7 @@ from typing import NamedTuple
 import catalog
 import record
 from catalog import ROOT, Test
-from inputs import BASES, git_files, is_product
+from inputs import BASES, SAVED, git_files, is_product
 
 sys.path.append(str(ROOT / "tests/ci"))
 import plan
@@ -80,7 +80,7 @@ def changes_since(commit: str) -> dict[str, int]:
     changes = {path: LINES_MAX + 1 if added == "-" else int(added) + int(removed) for added, removed, path in rows}
     changes |= {path: len((ROOT / path).read_bytes().splitlines()) if (ROOT / path).is_file() else 0
                 for path in git_files("--others")}
-    return {path: lines for path, lines in changes.items() if path != BASES}
+    return {path: lines for path, lines in changes.items() if path not in (BASES, SAVED)}
 
 
 def objections(fix: Fix) -> list[str]:

@@ -4,6 +4,7 @@
     verdict.py run [NAME...]    runs the tests that the record lacks, or the named ones again, and then reports
     verdict.py fill SUITE       runs what the record lacks of a suite, without a report
     verdict.py report           prints what passed, failed, was skipped and did not run
+    verdict.py save, load       moves the results to another machine, through a file in the checkout (transfer.py)
 
 It exits with 0 only if every test has passed. A run can be interrupted, and the next one continues it.
 With BASE=COMMIT in the environment, only the tests count that a small fix of that commit needs (small_fix.py).
@@ -28,6 +29,7 @@ import catalog
 import record
 import report
 import small_fix
+import transfer
 from catalog import ROOT, Test
 from inputs import Tree, git_files, is_product
 from report import NAMES_SHOWN
@@ -159,7 +161,7 @@ def decide(base: str | None, may_add_base: bool) -> bool:
 
 
 def main(command: str = "", *names: str) -> None:
-    if command not in ("run", "fill", "report"):
+    if command not in ("run", "fill", "report", "save", "load"):
         sys.exit(__doc__)
     try:
         settings = Tree().setting_names
@@ -171,6 +173,9 @@ def main(command: str = "", *names: str) -> None:
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, interrupt)
     tests, began = catalog.everything(), time.monotonic()
+    if command in ("save", "load"):
+        print("verdict:", transfer.save(tests) if command == "save" else transfer.load(tests))
+        return
     if command == "fill":
         run(lacking([test for test in tests if test.suite in names]))
         return
