@@ -16,6 +16,7 @@
 
 #define WARNINGS_FILE "logs/warnings.txt"
 #define WRITTEN_FILE "logs/files.txt" /* The files that learners wrote, by which the package warns of shared ones. */
+#define SAVES_FILE "logs/saves.txt"   /* The paths to which a learner has saved the result, and others need not. */
 #define SYNCERS_FILE "state/shard-0/" DL_OUTCOME_FILE
 #define WARNINGS_BYTES_MAX 65536
 #define TROUBLE_NS (2 * DL_NS_PER_SECOND) /* Trouble that passes sooner, as in a restart, has events of its own. */
@@ -26,6 +27,8 @@ void op_display_reset_warnings(const struct op_supervisor *s)
     op_rundir_path(&s->dir, WARNINGS_FILE, path);
     unlink(path);
     op_rundir_path(&s->dir, WRITTEN_FILE, path);
+    unlink(path);
+    op_rundir_path(&s->dir, SAVES_FILE, path);
     unlink(path);
     op_display_withdraw_outcome(s);
 }

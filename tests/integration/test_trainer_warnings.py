@@ -7,6 +7,7 @@ import sys
 sys.path.insert(0, str(pathlib.Path(__file__).parent))
 from lib.ensemble import TEXT, check, main, manifest
 from lib.sites import Home
+from test_resume import resume
 from test_run import ENDLESS, Run, wait
 from test_run_program import own_job
 
@@ -66,6 +67,19 @@ def test_warnings_reach_the_terminal_once(build):
         shown = "".join(event["text"] for event in run.events() if event["event"] == "warning")
         check(shown == "first [2J" + "long " * 80 + " remedy", shown)
         check("warning: first" in run.text(), run.text())
+
+
+def test_a_resumed_run_forgets_what_its_learners_have_written(build):
+    """Otherwise it would repeat old warnings, and a learner would take an older model for the saved result."""
+    names = ("warnings.txt", "files.txt", "saves.txt")
+    script = 'cd "$DILOCO_RUN/logs"; echo "found:" $(ls "$@") >> ../../found; touch "$@"; exec sleep 60'
+    with Run(build, manifest(TEXT, learners={"replicas": 1}), ["--", "sh", "-c", script, "sh", *names]) as run:
+        wait(lambda: all((run.folder / "run/logs" / name).exists() for name in names), 30, "the files")
+        run.process.kill()
+        wait(lambda: not run.pids(), 10, "the end of all processes")
+        resume(run)
+        wait(lambda: (run.folder / "found").read_text().count("\n") == 2, 30, "the second start")
+        check((found := (run.folder / "found").read_text()) == "found:\n" * 2, found)
 
 
 def test_later_output_does_not_hide_the_exception(build):

@@ -12,7 +12,7 @@ from ._core.job import manifest_settings, require_tokens
 from ._core.library import Error, Refused, announce, in_job, log
 from ._libraries.lightning import restore_optimizers_now
 from ._optim import deepspeed
-from ._trainers import publishing
+from ._trainers import publishing, shared_paths
 from ._trainers import tokens as counting
 from ._trainers.driver import Driver
 from ._trainers.lightning_best import Best
@@ -150,12 +150,19 @@ class LightningCallback(pl.Callback):
     def on_exception(self, trainer, module, exception):
         self._unwrap(trainer, exception)
 
+    def _take_turns(self, writer):
+        if "save_checkpoint" not in vars(writer):  # A script may call `fit` again.
+            shared_paths.take_turns(writer, "save_checkpoint", lambda: self.learner,
+                                    lambda checkpoint, path, *_, **__: path)
+
     def _unwrap(self, trainer, exception):
         self._best = None
         if self._loop is not None and self.learner is not None and not self.learner.has_result:
             # Callbacks still save their checkpoints while the trainer has a stage.
             publishing.guard(trainer, "save_checkpoint", lambda *_, **__: (
                 publishing.INTERRUPTED if trainer.state.stage is None and not self.learner.has_result else None))
+        elif self._loop is not None and self.learner is not None:
+            self._take_turns(trainer.strategy.checkpoint_io)
         if self._tracker is not None:
             self._tracker.__exit__(type(exception), exception, None)
             self._tracker = None

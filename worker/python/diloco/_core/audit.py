@@ -15,8 +15,9 @@ import os
 import stat
 import struct
 import sys
+import threading
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 from . import job
@@ -37,13 +38,24 @@ _NETWORK_TYPES = ("nfs", "cifs", "smb", "ceph", "lustre", "gpfs", "beegfs", "wek
 
 _written: collections.deque[str] = collections.deque(maxlen=FILES_MAX)
 _shared: set[str] = set()
+_thread = threading.local()
 
 
 def wrote(path: Any) -> None:
     """Note that this process replaces a file. Call it for writers in native code, which Python's audit events miss."""
-    if isinstance(path, (str, bytes, os.PathLike)):
+    if isinstance(path, (str, bytes, os.PathLike)) and not getattr(_thread, "is_unreported", False):
         with contextlib.suppress(OSError):  # The working directory is gone.
             _written.append(os.path.abspath(os.fsdecode(path)))
+
+
+@contextlib.contextmanager
+def unreported() -> Iterator[None]:
+    """Do not report the files that this thread writes meanwhile, because their writers take turns."""
+    _thread.is_unreported = True
+    try:
+        yield
+    finally:
+        _thread.is_unreported = False
 
 
 def _on_event(event: str, arguments: tuple[Any, ...]) -> None:
@@ -78,21 +90,26 @@ def share(*folders: str | os.PathLike[str] | None) -> None:
     _shared.update(os.path.join(os.path.realpath(folder), "") for folder in folders if folder)
 
 
-def file_key(path: str) -> int | None:
-    """Return a number that two learners get only for the same file, whatever path they reach it by.
+def path_key(path: str) -> int:
+    """Return a number that two learners get only for the same file or folder, whatever path they reach it by.
 
-    A file may have been renamed since, so its folder is identified. None: it is an empty lock file, or no file."""
+    A file may have been renamed since, so its folder is identified. Raises OSError if that folder is missing."""
     folder, name = os.path.split(path)
-    with contextlib.suppress(OSError):
-        if not stat.S_ISREG((status := os.stat(path)).st_mode) or status.st_size == 0 and name.endswith(".lock"):
-            return None
-    try:
-        status = os.stat(folder)
-    except OSError:
-        return None
+    status = os.stat(folder)
     is_root = os.path.ismount(folder)  # Inode numbers are reused, so the folder's name counts, unless a mount chose it.
     words = [_file_system(status.st_dev), status.st_ino, "" if is_root else os.path.basename(folder), name]
     return int.from_bytes(hashlib.sha256(ascii(words).encode()).digest()[:7], "little")
+
+
+def file_key(path: str) -> int | None:
+    """Return the `path_key` of a file. None: it is an empty lock file, or no file."""
+    with contextlib.suppress(OSError):
+        if not stat.S_ISREG((status := os.stat(path)).st_mode) or status.st_size == 0 and path.endswith(".lock"):
+            return None
+    try:
+        return path_key(path)
+    except OSError:
+        return None
 
 
 class Audit:

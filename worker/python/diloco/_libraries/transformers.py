@@ -12,19 +12,27 @@ from transformers.trainer_utils import has_length
 
 from .versions import ACCELERATE, TRANSFORMERS
 
-PUSH_CHECKPOINT = "_push_from_checkpoint"
+PUSH_CHECKPOINT, WRITE_MODEL = "_push_from_checkpoint", "_save"
 
 
 def check(trainer: Any) -> None:
     TRANSFORMERS.warn_if_untested()
     ACCELERATE.warn_if_untested()
     TRANSFORMERS.require(trainer, "_train_batch_size", "_created_lr_scheduler", "_globalstep_last_logged",
-                         PUSH_CHECKPOINT)
+                         PUSH_CHECKPOINT, WRITE_MODEL)
 
 
 def saves_checkpoint(_output_dir: Any = None, _internal_call: bool = False, *_: Any, **_options: Any) -> bool:
     """Return whether these arguments of save_model come from the Trainer itself."""
     return _internal_call
+
+
+def writes_alone(trainer: Any) -> bool:
+    """Return whether WRITE_MODEL writes in this process, and needs no other rank. It gathers a model that was sharded
+    when it was loaded."""
+    is_sharded = (getattr(trainer, "is_distributed_loading_by_transformers", False)
+                  or (getattr(trainer.model, "_tp_size", None) or 1) > 1)
+    return trainer.args.should_save and not is_sharded
 
 
 def log_synchronously(mlflow_callback: Any) -> None:

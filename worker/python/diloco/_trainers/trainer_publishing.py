@@ -1,4 +1,4 @@
-"""Decides which learners may save and upload through Hugging Face's Trainer (publishing.py)."""
+"""Decides which learners may save and upload through Hugging Face's Trainer (publishing.py, shared_paths.py)."""
 from __future__ import annotations
 
 import functools
@@ -8,6 +8,7 @@ from typing import Any
 
 from .._libraries import transformers as internals
 from .publishing import INTERRUPTED, guard
+from .shared_paths import take_turns
 
 
 def restrict(trainer: Any, current_learner: Callable[[], Any]) -> None:
@@ -33,6 +34,10 @@ def restrict(trainer: Any, current_learner: Callable[[], Any]) -> None:
     def is_main() -> bool:
         return current_learner() is None or bool(current_learner().is_main_learner)
 
+    def result_path(output_dir: Any = None, *_arguments: Any, **_options: Any) -> Any:
+        is_result = current_learner() is not None and current_learner().has_result
+        return output_dir if is_result and internals.writes_alone(trainer) else None
+
     def against_pushing(*_arguments: Any, **_options: Any) -> str | None:
         if trainer.args.hub_model_id is None and trainer.hub_model_id is None:
             trainer.args.hub_model_id = repository  # The Trainer would name it after the learner's folder.
@@ -42,5 +47,6 @@ def restrict(trainer: Any, current_learner: Callable[[], Any]) -> None:
 
     trainer.train = watched_train
     guard(trainer, "save_model", against_saving)
+    take_turns(trainer, internals.WRITE_MODEL, current_learner, result_path)
     guard(trainer, "push_to_hub", against_pushing)
     guard(trainer, internals.PUSH_CHECKPOINT, lambda *_, **__: None if is_main() else "")
