@@ -8,6 +8,7 @@ import json
 import re
 import shutil
 import subprocess
+import sys
 import textwrap
 
 from lib import current_stack, kube, trainer
@@ -17,6 +18,9 @@ from lib.walkthrough import Page
 from patience import stretched
 from test_sites import assign_address
 from test_storage import KEYS, s3_server
+
+sys.path.append(str(ROOT / "tests"))
+import hub_timeout  # noqa: F401  (The download's process inherits the limit.)
 
 GPU, CAPACITY = "nvidia.com/gpu", "karpenter.sh/capacity-type"
 GPUS_PER_NODE = 2

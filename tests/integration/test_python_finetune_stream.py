@@ -5,6 +5,10 @@ import pathlib
 import sqlite3
 import sys
 
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
+import hub_timeout  # noqa: F401
+
+# isort: split
 import pyarrow.parquet
 import torch
 from huggingface_hub import hf_hub_download

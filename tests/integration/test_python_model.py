@@ -4,8 +4,11 @@ import functools
 import os
 import pathlib
 import subprocess
+import sys
 import time
 
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
+import hub_timeout  # noqa: F401
 from lib.ensemble import check, main
 from lib.patience import stretched
 from lib.torch_jobs import LOSSLESS, Job, check_close, diloco, refusal, shard, torch
