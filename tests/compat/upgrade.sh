@@ -41,7 +41,8 @@ on_cluster() { # on_cluster TREE TEST
     local builder=release/images/build_oci.py
     [ -e "$1/$builder" ] || builder=images/build_oci.py # Before 0.6.0.
     ! grep -q diloco-agent "$1/Makefile" || make --no-print-directory -C "$1" SAN= DEBUG= build/release/tools/diloco-agent
-    (cd "$1" && "$builder" --tag old --out build/old-images)
+    # The old images have no loader's cache, so they must get the system's libraries and not those of a GCC beside it.
+    (cd "$1" && LD_LIBRARY_PATH=/lib/$(uname -m)-linux-gnu "$builder" --tag old --out build/old-images)
     OLD_TREE=$1 KUBECONFIG='' tests/cluster/run.py --build "$build" "tests/compat/$2"
 }
 
