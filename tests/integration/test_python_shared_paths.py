@@ -34,6 +34,8 @@ def trained(kind):
     if kind == "trainer":
         trainer = scripts.trainer(lambda _: None)
         trainer.train()
+        trainer.processing_class = types.SimpleNamespace(
+            save_pretrained=lambda path: pathlib.Path(path, "tokenizer.json").write_text("from the trainer"))
         learner = next(one.learner for one in trainer.callback_handler.callbacks if hasattr(one, "learner"))
         return (learner, trainer.model.weight, trainer.save_model,
                 lambda path: safetensors.torch.load_file(f"{path}/model.safetensors")["weight"])
@@ -99,12 +101,34 @@ def test_the_scripts_own_writes_are_still_reported(build):
     check("wrote the same file, model/extra.pt" in said, said)
 
 
-def save_with(number, write, path="model"):
-    """Saves as a learner that is not the main one. Returns whether `write` was called."""
+def test_the_main_learners_copy_stays_or_the_job_warns(build):
+    def script(kind, edit):
+        atexit._clear()
+        learner, weight, save, load = trained(kind)
+        if not learner.is_main_learner:
+            await_file("main-done")
+        weight.data.fill_(MAIN if learner.is_main_learner else OTHER)
+        save("results/model")
+        found = load("results/model")[0, 0].item()
+        if learner.is_main_learner:
+            edit(pathlib.Path("results/model"))
+            pathlib.Path("main-done").touch()
+        atexit._run_exitfuncs()
+        return found
+
+    for kind, edit, stays in (("trainer", lambda path: (path / "tokenizer.json").write_text("from the script"), True),
+                              ("trainer", shutil.rmtree, False), ("lightning", pathlib.Path.unlink, False)):
+        results, said = run_two(build, functools.partial(script, kind, edit))
+        check(sorted(results) == [MAIN, MAIN if stays else OTHER], f"{kind}, stays: {stays}: {results}")
+        check(not said if stays else said.count("removed the main learner's copy") == 1, f"{kind}: {said}")
+
+
+def save_with(number, write, path="model", is_main=False):
+    """Saves as the learner with that number. Returns whether `write` was called."""
     os.environ.update(DILOCO_RUN=".", DILOCO_LEARNER=str(number))
     os.makedirs("logs", exist_ok=True)
     owner, calls = types.SimpleNamespace(save=lambda path: (calls.append(path), write())), []
-    shared_paths.take_turns(owner, "save", lambda: types.SimpleNamespace(is_main_learner=False), lambda path: path)
+    shared_paths.take_turns(owner, "save", lambda: types.SimpleNamespace(is_main_learner=is_main), lambda path: path)
     owner.save(path)
     return bool(calls)
 
@@ -175,9 +199,11 @@ def test_a_path_is_written_unless_another_learners_copy_is_there(build):
 
 
 def test_a_folder_is_written_again_if_the_script_has_changed_the_saved_files(build):
+    beside = ("config.json", "chat_template.jinja", "README.md", "tokenizer.model", "merges.txt", "training_args.bin")
+
     def write():
         os.makedirs("out", exist_ok=True)
-        for name in ("config", "weights"):
+        for name in ("config", "weights", *beside):
             pathlib.Path("out", name).write_text(name)
 
     def clear():
@@ -187,14 +213,62 @@ def test_a_folder_is_written_again_if_the_script_has_changed_the_saved_files(bui
     def put(name):
         return lambda: pathlib.Path("out", name).write_text("from the script")
 
-    for what, edits, is_written in (("cleared", [clear], True), ("refilled", [clear, put("config")], True),
-                                    ("overwritten", [put("weights")], True), ("extended", [put("metrics")], False),
-                                    ("damaged list", [put("../logs/saves.txt")], True)):
+    cases = (("cleared", [clear], True), ("refilled", [clear, put("config")], True),
+             ("overwritten", [put("weights")], True), ("extended", [put("metrics")], False),
+             ("damaged list", [put("../logs/saves.txt")], True), ("described", list(map(put, beside)), False),
+             ("thinned", [pathlib.Path("out/config.json").unlink], True),
+             ("published", [lambda: os.chmod("out/weights", 0o444), lambda: os.link("out/weights", "release")], False),
+             ("older copy of the same size", [lambda: os.utime("out/weights", (0, 0))], True))
+    for (what, edits, is_written), by_main in itertools.product(cases, (False, True)):
         with Job(build) as job:
-            check(job.call(lambda: save_with(0, write, "out")), "the first save")
+            check(job.call(lambda by_main=by_main: save_with(0, write, "out", by_main)), "the first save")
             job.call(lambda edits=edits: len([edit() for edit in edits]))
             check(job.call(lambda: save_with(1, write, "out")) == is_written, what)
             check((job.folder / "out/weights").read_text() == "weights", what)
+            has_warned = "removed the main learner's copy" in job.log("call")
+            check(has_warned == (is_written and by_main and what != "damaged list"), f"{what}: {job.log('call')}")
+
+
+def test_a_path_is_known_after_its_parent_was_replaced(build):
+    def write():
+        os.makedirs("results/final")
+        pathlib.Path("results/final/weights").write_text("weights")
+
+    with Job(build) as job:
+        check(job.call(lambda: save_with(0, write, "results/final", is_main=True)), "the first save")
+        (job.folder / "results").rename(job.folder / "backup")
+        check(job.call(lambda: save_with(1, write, "results/final")), "a moved copy has counted")
+        check("removed the main learner's copy" in job.log("call"), job.log("call"))
+
+
+def test_a_checkpoint_counts_as_weights_whatever_its_name(build):
+    def write():
+        with open("net.model", "a") as file:
+            file.write("weights")
+
+    with Job(build) as job:
+        check(job.call(lambda: save_with(0, write, "net.model")), "the first save")
+        job.call(lambda: write() or True)
+        check(job.call(lambda: save_with(1, write, "net.model")), "a changed checkpoint has counted")
+
+
+def test_the_scripts_last_save_stays(build):
+    """Two learners run the same steps one after the other, with every order of saves and removals."""
+    def last_saves(number, main_number):
+        for steps in orders:
+            path = pathlib.Path(f"{main_number}-{'-'.join(steps)}")
+            for size, step in enumerate(steps, 1):
+                if step == "save":
+                    save_with(number, functools.partial(path.write_text, "x" * size), str(path), number == main_number)
+                else:
+                    path.unlink(missing_ok=True)
+            check(path.stat().st_size == len(steps), f"learner {number} has left an earlier save in {path}")
+        return True
+
+    orders = [(*steps, "save") for length in range(4) for steps in itertools.product(("save", "remove"), repeat=length)]
+    with Job(build) as job:
+        for main_number, number in itertools.product((0, 1), repeat=2):
+            check(job.call(functools.partial(last_saves, number, main_number)), job.log("call"))
 
 
 def test_a_save_that_needs_all_ranks_is_never_left_out(_build):

@@ -1,9 +1,9 @@
 """Lets the learners of a local run save the job's result to the same path.
 
 Under DDP, a trainer writes its model from one process. In a job, every learner reaches the lines after training. So
-the learners take turns, and a learner skips its save if another learner's files are there and unchanged. The main
-learner always writes, because only its model is sure to be the job's best one. In both cases, a script can load the
-model when its call returns."""
+the learners take turns, and a learner skips its save if another learner's copy is still there. The main
+learner always writes, because only its model is sure to be the job's best one. In both cases, a model is there when
+the call returns, but the main learner may be writing over that model while another learner reads it."""
 from __future__ import annotations
 
 import collections
@@ -14,6 +14,7 @@ import json
 import os
 import pathlib
 import time
+import zlib
 from collections.abc import Callable
 from typing import IO, Any, NamedTuple
 
@@ -23,6 +24,7 @@ from .._core.library import log
 WAIT_SECONDS = 300.0  # The learner's other ranks may wait in a collective, which NCCL ends after ten minutes.
 _LIST = "logs/saves.txt"  # A _Save in each line. Each start of `diloco run` removes it.
 _LIST_BYTES_MAX = 1 << 20
+_BESIDE_WEIGHTS = (".jinja", ".json", ".md", ".model", ".txt", "training_args.bin")
 _calls: collections.Counter[str] = collections.Counter()
 
 
@@ -30,6 +32,7 @@ class _Save(NamedTuple):
     key: int
     number: int  # Counts a learner's saves to the path, since a script may change its model and save it again.
     learner: str | None
+    is_main: bool
     files: dict[str, str]  # Those that the save has written, as `_files` describes them.
 
 
@@ -69,8 +72,13 @@ def _save(list_path: str, path: str, write: Callable[[], object], *, is_main: bo
         if key is None:
             write()
             return
-        own = _Save(key, _calls[path], os.environ.get("DILOCO_LEARNER"), _files(path))
-        if is_main or not _is_done(own, [save for save in _read(listed) if save.key == key]):
+        own = _Save(key, _calls[path], os.environ.get("DILOCO_LEARNER"), is_main, _files(path))
+        other = None if is_main else _made_already(own, _read(listed))
+        if other is None or not _is_intact(other.files, own.files):
+            if other is not None and other.is_main:
+                log.warning("the script has changed or removed the main learner's copy in %s, so this learner saves "
+                            "its own, which may not be the job's best model: put the save and the code that changes "
+                            "its files together under `if callback.learner.is_main_learner`", path)
             with audit.unreported():
                 write()
             own = own._replace(files=dict(_files(path).items() - own.files.items()))
@@ -78,11 +86,16 @@ def _save(list_path: str, path: str, write: Callable[[], object], *, is_main: bo
                 os.write(listed.fileno(), f"{json.dumps(own)}\n".encode())
 
 
-def _is_done(own: _Save, earlier: list[_Save]) -> bool:
-    """Return whether another learner has made this save, and the files of the path's latest save are unchanged.
-    `own` has the files that are there now."""
-    return (any(save.number == own.number and save.learner != own.learner for save in earlier)
-            and bool(earlier[-1].files) and earlier[-1].files.items() <= own.files.items())
+def _made_already(own: _Save, earlier: list[_Save]) -> _Save | None:
+    """Return the path's latest save if another learner has made it, and was at least as far in the script."""
+    latest = next((save for save in reversed(earlier) if save.key == own.key), own)
+    return latest if latest.learner != own.learner and latest.number >= own.number and latest.files else None
+
+
+def _is_intact(saved: dict[str, str], found: dict[str, str]) -> bool:
+    """Return whether all saved files exist, and the weights are unchanged. Scripts often rewrite the other files."""
+    weights = [name for name in saved if not name.endswith(_BESIDE_WEIGHTS)] or list(saved)
+    return saved.keys() <= found.keys() and all(found[name] == saved[name] for name in weights)
 
 
 def _files(path: str) -> dict[str, str]:
@@ -92,7 +105,7 @@ def _files(path: str) -> dict[str, str]:
         for file in pathlib.Path(path).iterdir() if os.path.isdir(path) else [pathlib.Path(path)]:
             with contextlib.suppress(OSError):
                 if file.is_file():
-                    found[file.name] = f"{(status := file.stat()).st_size} {status.st_ctime_ns}"
+                    found[file.name] = f"{(status := file.stat()).st_size} {status.st_mtime_ns}"
     return found
 
 
@@ -108,8 +121,7 @@ def _read(listed: IO[str]) -> list[_Save]:
 def _await_turn(listed: IO[str], path: str) -> int | None:
     """Return the path's key once this learner has its lock. That is one byte beyond the list's end, so that saves to
     other paths do not wait."""
-    os.makedirs(os.path.dirname(path), exist_ok=True)
-    key, deadline = audit.path_key(path), time.monotonic() + WAIT_SECONDS
+    key, deadline = zlib.crc32(os.fsencode(path)), time.monotonic() + WAIT_SECONDS
     while time.monotonic() < deadline:
         with contextlib.suppress(BlockingIOError, PermissionError):
             fcntl.lockf(listed, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, _LIST_BYTES_MAX + key)
