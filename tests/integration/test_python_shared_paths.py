@@ -123,6 +123,22 @@ def test_the_main_learners_copy_stays_or_the_job_warns(build):
         check(not said if stays else said.count("removed the main learner's copy") == 1, f"{kind}: {said}")
 
 
+def test_a_save_replaces_a_file_that_the_learner_has_written_before(build):
+    def script():
+        learner, _, save, _ = trained("trainer")
+        if not learner.is_main_learner:
+            await_file("main-done")
+        os.makedirs("results/model", exist_ok=True)
+        (file := pathlib.Path("results/model/tokenizer.json")).write_text("the script's draft")
+        save("results/model")
+        found = file.read_text()
+        pathlib.Path("main-done").touch()
+        return found
+
+    results = run_two(build, script)[0]
+    check(results == ["from the trainer"] * 2, f"{results}")
+
+
 def save_with(number, write, path="model", is_main=False):
     """Saves as the learner with that number. Returns whether `write` was called."""
     os.environ.update(DILOCO_RUN=".", DILOCO_LEARNER=str(number))

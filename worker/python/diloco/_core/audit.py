@@ -48,6 +48,11 @@ def wrote(path: Any) -> None:
             _written.append(os.path.abspath(os.fsdecode(path)))
 
 
+def written_in(folder: str) -> set[str]:
+    """Return the names of the files that this process has replaced in a folder, and that no step has reported."""
+    return {name for parent, name in map(os.path.split, _written.copy()) if os.path.realpath(parent) == folder}
+
+
 @contextlib.contextmanager
 def unreported() -> Iterator[None]:
     """Do not report the files that this thread writes meanwhile, because their writers take turns."""

@@ -74,7 +74,7 @@ def _save(list_path: str, path: str, write: Callable[[], object], *, is_main: bo
             return
         own = _Save(key, _calls[path], os.environ.get("DILOCO_LEARNER"), is_main, _files(path))
         other = None if is_main else _made_already(own, _read(listed))
-        if other is None or not _is_intact(other.files, own.files):
+        if other is None or not _is_intact(other.files, own.files, audit.written_in(path)):
             if other is not None and other.is_main:
                 log.warning("the script has changed or removed the main learner's copy in %s, so this learner saves "
                             "its own, which may not be the job's best model: put the save and the code that changes "
@@ -92,10 +92,12 @@ def _made_already(own: _Save, earlier: list[_Save]) -> _Save | None:
     return latest if latest.learner != own.learner and latest.number >= own.number and latest.files else None
 
 
-def _is_intact(saved: dict[str, str], found: dict[str, str]) -> bool:
-    """Return whether all saved files exist, and the weights are unchanged. Scripts often rewrite the other files."""
-    weights = [name for name in saved if not name.endswith(_BESIDE_WEIGHTS)] or list(saved)
-    return saved.keys() <= found.keys() and all(found[name] == saved[name] for name in weights)
+def _is_intact(saved: dict[str, str], found: dict[str, str], written_here: set[str]) -> bool:
+    """Return whether all saved files exist and are unchanged. Another learner may have rewritten a tokenizer or a
+    configuration after its save. A file that this learner has rewritten counts, because its save would replace it."""
+    weights = {name for name in saved if not name.endswith(_BESIDE_WEIGHTS)} or set(saved)
+    compared = weights | (written_here & saved.keys())
+    return saved.keys() <= found.keys() and all(found[name] == saved[name] for name in compared)
 
 
 def _files(path: str) -> dict[str, str]:
