@@ -90,15 +90,13 @@ static void write_fields(const struct dl_field *fields, size_t count, const void
     }
 }
 
-static enum dl_rc to_json(const struct dl_spec *spec, enum dl_merge_rule rule, char **out, struct dl_err *err)
+enum dl_rc dl_spec_to_tape_json(const struct dl_spec *spec, char **out, struct dl_err *err)
 {
     struct dl_buf buf;
     dl_buf_init(&buf, DL_SPEC_BYTES_MAX);
     dl_buf_printf(&buf, "{\"apiVersion\":\"%s\",\"kind\":\"%s\",\"metadata\":{\"name\":\"%s\",\"namespace\":\"%s\"",
                   DL_SPEC_API_VERSION, DL_SPEC_KIND, spec->name, spec->namespace_name);
-    if (rule >= DL_RULE_ORTHOGONAL) { /* The JSON of older jobs must not change, or their pods restart. */
-        dl_buf_printf(&buf, ",\"annotations\":{\"" DL_RULE_ANNOTATION "\":\"%d\"}", (int)rule);
-    }
+    dl_buf_printf(&buf, DL_RULE_MEMBER "%d\"}", (int)spec->sync.rule);
     dl_buf_puts(&buf, "},\"spec\":{");
     write_fields(dl_spec_fields, dl_spec_field_count, spec, &buf);
     /* The learners' fields are the table's last, so that the pools can be put beside them. */
@@ -122,10 +120,9 @@ static enum dl_rc to_json(const struct dl_spec *spec, enum dl_merge_rule rule, c
 
 enum dl_rc dl_spec_to_json(const struct dl_spec *spec, char **out, struct dl_err *err)
 {
-    return to_json(spec, spec->sync.rule > DL_RULE_ORTHOGONAL ? DL_RULE_ORTHOGONAL : spec->sync.rule, out, err);
-}
-
-enum dl_rc dl_spec_to_tape_json(const struct dl_spec *spec, char **out, struct dl_err *err)
-{
-    return to_json(spec, spec->sync.rule, out, err);
+    enum dl_rc rc = dl_spec_to_tape_json(spec, out, err);
+    if (rc == DL_OK) {
+        dl_rule_untape(*out);
+    }
+    return rc;
 }

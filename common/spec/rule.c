@@ -22,14 +22,6 @@ static bool leaves_merge_open(const struct dl_sync_spec *sync)
            (sync->tuned.method || sync->merge.method == DL_MERGE_MEAN);
 }
 
-/* Jobs with an earlier rule carry no annotation. Those of the first were stored with every field set. */
-static enum dl_merge_rule earlier_rule(const struct dl_sync_tuned *tuned)
-{
-    bool omits =
-        tuned->interval || tuned->overlap || tuned->compression || tuned->broadcast_compression || tuned->apply;
-    return omits ? DL_RULE_IDLE_EXPERTS : DL_RULE_PLAIN;
-}
-
 double dl_outer_default_rate(const struct dl_sync_spec *sync)
 {
     double gain = sync->merge.method == DL_MERGE_RDA ? NESTEROV_GAIN_RDA : NESTEROV_GAIN_MEAN;
@@ -46,14 +38,15 @@ enum dl_rc dl_rule_resolve(struct dl_spec *spec, const char *annotation, const s
 {
     struct dl_sync_spec *sync = &spec->sync;
     unsigned long named = annotation != NULL ? strtoul(annotation, NULL, 10) : DL_RULE_DEFAULT;
-    if (named < DL_RULE_ORTHOGONAL || named > DL_RULE_DEFAULT) {
+    bool is_orthogonal = leaves_merge_open(sync);
+    enum dl_merge_rule least = is_orthogonal ? DL_RULE_ORTHOGONAL : DL_RULE_IDLE_EXPERTS;
+    if (named < least || named > DL_RULE_DEFAULT) {
         return dl_err_set(err, DL_EINVAL,
                           "metadata.annotations: " DL_RULE_ANNOTATION
                           " is '%.20s', but this program knows only %d to %d: "
                           "use the version that created the job",
-                          annotation, DL_RULE_ORTHOGONAL, DL_RULE_DEFAULT);
+                          annotation, least, DL_RULE_DEFAULT);
     }
-    bool is_orthogonal = leaves_merge_open(sync);
     if (before != NULL && is_orthogonal != (before->sync.rule >= DL_RULE_ORTHOGONAL)) {
         return dl_err_set(err, DL_EINVAL,
                           "spec.sync: the merge rule cannot change once the job exists: put outerOptimizer.type, "
@@ -61,7 +54,7 @@ enum dl_rc dl_rule_resolve(struct dl_spec *spec, const char *annotation, const s
     }
     sync->outer.learning_rate = sync->tuned.outer_rate ? dl_outer_default_rate(sync) : sync->outer.learning_rate;
     if (!is_orthogonal) {
-        sync->rule = before != NULL ? before->sync.rule : earlier_rule(&sync->tuned);
+        sync->rule = DL_RULE_IDLE_EXPERTS;
         sync->tuned.outer = sync->tuned.method = sync->tuned.fragments = sync->tuned.layout = false;
         return DL_OK;
     }
@@ -90,12 +83,25 @@ enum dl_rc dl_rule_adopt(struct dl_spec *spec, const struct dl_spec *stored, str
     return dl_rule_resolve(spec, NULL, stored, false, err);
 }
 
+enum dl_merge_rule dl_rule_of_tape(const char *json, const struct dl_sync_spec *sync)
+{
+    const struct dl_sync_tuned *tuned = &sync->tuned;
+    bool omits =
+        tuned->interval || tuned->overlap || tuned->compression || tuned->broadcast_compression || tuned->apply;
+    return omits || strstr(json, DL_RULE_MEMBER) != NULL ? sync->rule : DL_RULE_PLAIN;
+}
+
 void dl_rule_untape(char *json)
 {
-    static const char key[] = "\"" DL_RULE_ANNOTATION "\":\"";
-    char *found = strstr(json, key);
-    if (found != NULL && found[strlen(key)] > '0' + DL_RULE_ORTHOGONAL) {
-        found[strlen(key)] = '0' + DL_RULE_ORTHOGONAL;
+    char *found = strstr(json, DL_RULE_MEMBER);
+    if (found == NULL) {
+        return;
+    }
+    char *digit = found + strlen(DL_RULE_MEMBER), *end = strchr(digit, '}');
+    if (*digit >= '0' + DL_RULE_ORTHOGONAL) {
+        *digit = '0' + DL_RULE_ORTHOGONAL;
+    } else if (end != NULL) {
+        memmove(found, end + 1, strlen(end));
     }
 }
 

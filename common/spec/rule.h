@@ -3,13 +3,14 @@
  * A job keeps its rule for life, so that its stored state fits and its tape still verifies. dl_spec_to_json records the
  * rule as an annotation, because older learners reject unknown fields. They reject an unknown rule, too. Only the
  * syncer acts differently from DL_RULE_MEASURED on, so only the tape names these rules, and all other copies of the job
- * say DL_RULE_ORTHOGONAL. Pure; any thread. */
+ * say DL_RULE_ORTHOGONAL. The same holds for DL_RULE_IDLE_EXPERTS, where they say nothing. Pure; any thread. */
 #ifndef DL_COMMON_SPEC_RULE_H
 #define DL_COMMON_SPEC_RULE_H
 
 #include "common/spec/spec.h"
 
 #define DL_RULE_ANNOTATION "diloco.dev/merge-rule"
+#define DL_RULE_MEMBER ",\"annotations\":{\"" DL_RULE_ANNOTATION "\":\"" /* In a job's JSON; the number follows. */
 #define DL_RULE_DEFAULT DL_RULE_TRUSTING
 
 /* Sets spec->sync.rule and the fields that the manifest leaves to it. `annotation` is the value of DL_RULE_ANNOTATION,
@@ -21,6 +22,10 @@ DL_MUST_CHECK enum dl_rc dl_rule_resolve(struct dl_spec *spec, const char *annot
 /* Gives a job that is restored from a backup the rule and the fragments of the `stored` one, as far as its manifest
  * leaves them open. DL_EINVAL: the manifest asks for another rule. */
 DL_MUST_CHECK enum dl_rc dl_rule_adopt(struct dl_spec *spec, const struct dl_spec *stored, struct dl_err *err);
+
+/* The rule that merged under the tape's JSON text of a job, which parses to `sync`. A text that names no rule and sets
+ * all tuned fields stands for DL_RULE_PLAIN. */
+enum dl_merge_rule dl_rule_of_tape(const char *json, const struct dl_sync_spec *sync);
 
 /* Turns the tape's JSON text of a job into the text that learners have, in place. */
 void dl_rule_untape(char *json);

@@ -104,6 +104,9 @@ static enum dl_rc read_specs(struct tape *tape, struct dl_err *err)
         dl_rule_untape(shared); /* Learners name the job by the hash of their own copy. */
         spec->hash = dl_hash64(shared, strlen(shared), 0);
         rc = dl_spec_parse_recorded(text(row, 1), strlen(text(row, 1)), "the job in the tape", &spec->spec, err);
+        if (rc == DL_OK) {
+            spec->spec->sync.rule = dl_rule_of_tape(text(row, 1), &spec->spec->sync);
+        }
     }
     if (rc == DL_OK && code != SQLITE_DONE) {
         rc = dl_tape_db_fail(&tape->db, "specs", err);

@@ -22,13 +22,13 @@ static void test_explicit_fields_win(void)
     static const struct {
         const char *sync;
         enum dl_merge_rule rule;
-    } cases[] = {
-        {"", DL_RULE_TRUSTING},
-        {"interval: 96, compression: int2, merge: {method: mean}", DL_RULE_TRUSTING},
-        {"outerOptimizer: {type: sgd}", DL_RULE_IDLE_EXPERTS},
-        {"merge: {method: rda}", DL_RULE_IDLE_EXPERTS},
-        {"mode: synchronous", DL_RULE_IDLE_EXPERTS},
-        {"interval: 24, overlap: 2, apply: overwrite, compression: int8, broadcastCompression: none", DL_RULE_PLAIN}};
+    } cases[] = {{"", DL_RULE_TRUSTING},
+                 {"interval: 96, compression: int2, merge: {method: mean}", DL_RULE_TRUSTING},
+                 {"outerOptimizer: {type: sgd}", DL_RULE_IDLE_EXPERTS},
+                 {"merge: {method: rda}", DL_RULE_IDLE_EXPERTS},
+                 {"mode: synchronous", DL_RULE_IDLE_EXPERTS},
+                 {"interval: 24, overlap: 2, apply: overwrite, compression: int8, broadcastCompression: none",
+                  DL_RULE_IDLE_EXPERTS}};
     for (size_t i = 0; i < DL_COUNT_OF(cases); i++) {
         struct dl_err err;
         struct dl_spec *spec = must(job("", cases[i].sync, &err)), *again = NULL;
@@ -99,6 +99,25 @@ static void test_only_the_tape_names_the_measured_rule(void)
         dl_spec_free(resumed);
         dl_spec_free(stored);
     }
+}
+
+static void test_a_tape_tells_the_plain_rule_from_a_job_that_sets_every_field(void)
+{
+    struct dl_err err;
+    struct dl_spec *spec = must(job("",
+                                    "interval: 24, overlap: 2, apply: rebase, compression: int8, broadcastCompression: "
+                                    "none, outerOptimizer: {type: nesterov}",
+                                    &err)),
+                   *stored = NULL;
+    DL_AUTO_FREE char *shared = NULL, *taped = NULL;
+    CU_ASSERT_EQUAL_FATAL(dl_spec_to_json(spec, &shared, &err), DL_OK);
+    CU_ASSERT_EQUAL_FATAL(dl_spec_to_tape_json(spec, &taped, &err), DL_OK);
+    CU_ASSERT_EQUAL_FATAL(dl_spec_parse_recorded(taped, strlen(taped), "tape", &stored, &err), DL_OK);
+    CU_ASSERT_EQUAL(dl_rule_of_tape(taped, &stored->sync), DL_RULE_IDLE_EXPERTS);
+    CU_ASSERT_EQUAL(dl_rule_of_tape(shared, &stored->sync), DL_RULE_PLAIN); /* Old tapes have this text. */
+    CU_ASSERT_PTR_NOT_NULL(strstr(shared, "\"namespace\":\"default\"},\"spec\":"));
+    dl_spec_free(spec);
+    dl_spec_free(stored);
 }
 
 static void test_a_restored_job_keeps_its_rule(void)
@@ -187,6 +206,8 @@ static void test_the_schedule(void)
 
 UNIT_MAIN("rule", {"nesterov gets a rate for its momentum", test_nesterov_gets_a_rate_for_its_momentum},
           {"explicit fields win", test_explicit_fields_win}, {"a later rule is refused", test_a_later_rule_is_refused},
+          {"a tape tells the plain rule from a job that sets every field",
+           test_a_tape_tells_the_plain_rule_from_a_job_that_sets_every_field},
           {"a restored job keeps its rule", test_a_restored_job_keeps_its_rule},
           {"only the tape names the measured rule", test_only_the_tape_names_the_measured_rule},
           {"small tensors stay whole", test_small_tensors_stay_whole},
