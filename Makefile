@@ -44,12 +44,15 @@
 #   make test-outcomes     whole drawn jobs with faults, judged by their exports, beside the last release (ONLY="absent-shard equal:3")
 #   make test-idioms       the idioms of well-known scripts, under DDP and in disturbed jobs (ONLY="plain: loaders:" or rows)
 #   make test-compat       load exported weights in transformers, and train with torchtitan, nanochat, DeepSpeed and Flax NNX
+#   make test-gpu          ordinary GPU scripts as jobs, judged by their exports (ONLY="bf16 graph")
 #   make sim               seeded simulations (SEEDS=100000)
 #   make sim-selftest      check that the simulations find planted faults and cover every transition
 #   make fuzz              fuzz decoders and state machines (MINUTES=60 ONLY="wire job")
 #
 # Measure; results go to build/results
 #   make bench             benchmarks (ONLY="merge start"; links, large, cost, elastic, jax, autoscale, scale and release run only when named)
+#   make bench-gpu         what a job adds to a script on a GPU (ONLY="step loss")
+#   make gpu-kit           both GPU commands as one archive, for a machine without a network
 #   make bench-goals       the parts of them that a release must pass (ONLY=gate)
 #   make bench-baseline    run the benchmarks and store the results as the baseline
 #   make results           regenerate docs/results.md and the README's results from the result files
@@ -541,6 +544,7 @@ else
 endif
 
 include release/release.mk
+-include tests/gpu/gpu.mk
 
 clean:
 	rm -rf build
