@@ -9,7 +9,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "integration"))
 from lib.ensemble import TEXT, corpus, wait
-from lib.runs import Runs, small_job
+from lib.runs import STEP_TOKENS, Runs, small_job
 from stored_run import CORPUS_KILOBYTES, FIXTURES, SHARDS
 
 CHECKPOINTS = 3
@@ -24,7 +24,10 @@ def record(programs: Path, fixture: Path) -> None:
             runs.ask("checkpoint", "run")
             wait(lambda n=count: len(list(runs.bucket().glob("checkpoints/*/*.done"))) == n * SHARDS, 60, "the upload")
         runs.ask("invite", "run", "--site", "lab", "--for", "3650d")
-        runs.finish()
+        runs.stop("run")
+        budget = {"tokenBudget": runs.tokens("run") + 40 * STEP_TOKENS}  # Only a spent budget makes finished weights.
+        runs.launch("run", "--listen", "127.0.0.1:0", bucket={"keep": CHECKPOINTS}, training=budget)
+        runs.await_exit("run", 0)
         with tarfile.open(fixture, "w:xz") as archive:
             for part in ("run", "store", "lab.invitation"):
                 archive.add(runs.folder / part, part, filter=lambda entry: None if "/logs/" in entry.name else entry)

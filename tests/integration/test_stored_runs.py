@@ -17,14 +17,23 @@ from pathlib import Path
 TESTS = Path(__file__).resolve().parents[1]
 sys.path[:0] = [str(TESTS / "integration" / "lib"), str(TESTS / "compat")]
 from ensemble import check, main, merge, wait
-from stored_run import CURRENT, FIXTURES, OLDEST, SHARDS, call, check_kept, commits, query, schema, state, unpack
+from stored_run import (CURRENT, FIXTURES, OLDEST, SHARDS, call, check_kept, commits, query, schema, state, tensors,
+                        unpack)
+
+
+def unpacked(fixtures):
+    """Yield a fresh copy of each fixture's run."""
+    check(fixtures, "there is no fixture")
+    for fixture in fixtures:
+        print(fixture.name, flush=True)  # The log then shows which one has failed.
+        with tempfile.TemporaryDirectory(prefix="diloco-stored-") as folder:
+            yield unpack(fixture, Path(folder))
 
 
 def stored_runs(newest=CURRENT):
-    """Yield a fresh copy of each schema's run. A schema without a fixture is a failure."""
+    """Yield the stopped runs of each schema. A schema without a fixture is a failure."""
     for number in range(OLDEST, newest + 1):
-        with tempfile.TemporaryDirectory(prefix=f"diloco-state-{number}-") as folder:
-            yield unpack(FIXTURES / f"state-{number}.tar.xz", Path(folder))
+        yield from unpacked(sorted(FIXTURES.glob(f"state-{number}[.-]*")))
 
 
 def load(path):
@@ -39,13 +48,6 @@ def unchanged(folder, pattern="**/*"):
     before = contents()
     yield
     check(before and contents() == before, f"changed: {sorted({str(path) for path, _ in before ^ contents()})}")
-
-
-def tensors(folder):
-    raw = (folder / "model.safetensors").read_bytes()
-    start = 8 + int.from_bytes(raw[:8], "little")
-    header = json.loads(raw[8:start])
-    return {name: raw[start:][slice(*entry["data_offsets"])] for name, entry in header.items() if "dtype" in entry}
 
 
 def table_queries(folder):
@@ -109,18 +111,23 @@ def check_losses(losses, history):
     check(losses and all(any(abs(loss - other) < 1e-4 for other in shown) for loss in losses), f"{losses}, {shown}")
 
 
+def check_checkpoints_and_exports(diloco, run):
+    check("kept" in call(diloco, "checkpoint", run, "--list"), "the checkpoint is not listed")
+    for name, more in (("newest", ()), ("kept", ("--checkpoint", "kept"))):
+        expected, found = run.parent / "expected" / name, run.parent / name
+        call(diloco, "export", run, "--out", found, *more)
+        check_kept(tensors(expected), tensors(found))
+        check_kept(load(expected / "config.json"), load(found / "config.json"))
+    call(diloco, "replay", run, "--verify-only")  # A full replay needs the CPU that recorded the fixture.
+
+
 def test_reading_gives_the_old_answers_and_changes_nothing(build):
     diloco = f"{build}/bin/diloco"
     for run in stored_runs():
         expected = run.parent / "expected"
         with unchanged(run):
             check_kept(load(expected / "status.json"), json.loads(call(diloco, "status", run, "--json")))
-            check("kept" in call(diloco, "checkpoint", run, "--list"), "the checkpoint is not listed")
-            for name, more in (("newest", ()), ("kept", ("--checkpoint", "kept"))):
-                call(diloco, "export", run, "--out", run.parent / name, *more)
-                check_kept(tensors(expected / name), tensors(run.parent / name))
-                check_kept(load(expected / name / "config.json"), load(run.parent / name / "config.json"))
-            call(diloco, "replay", run, "--verify-only")  # A full replay needs the CPU that recorded the fixture.
+            check_checkpoints_and_exports(diloco, run)
             call(f"{diloco}-export", "--state-dir", state(run), "--shard", "0/2", "--roll-back", "kept", "--check")
             with started([diloco, "dashboard", run, "--no-open"], stdout=subprocess.PIPE) as page:
                 history = get_history(*re.search(r"//(\S+?)/\S*token=(\S+)", page.stdout.readline()).groups())
@@ -129,14 +136,17 @@ def test_reading_gives_the_old_answers_and_changes_nothing(build):
         check(history["intervals"]["tokens"][-1] == tokens, history)
         check_losses(stored_losses(run), history)
         check([learner["state"] for learner in history["learners"]] == ["left", "left"], history["learners"])
-        check([checkpoint["name"] for checkpoint in history["checkpoints"]] == ["kept"], history["checkpoints"])
+        names = [name or "" for name, in query(state(run), "SELECT name FROM checkpoints")]
+        check(names[0] == "kept" and [one["name"] for one in history["checkpoints"]] == names, history["checkpoints"])
 
 
-def resume(build, run, *more):
+def resume(build, run, *more, was_killed=False):
     job, before = load(run / "job.json"), [commits(state(run, shard)) for shard in range(SHARDS)]
     (tokens, ended), = query(state(run), "SELECT tokens, (SELECT max(wall_ns) / 1e9 FROM commits) FROM totals")
     (first_loss,), = query(state(run), "SELECT loss FROM evaluations WHERE which = 'last'")
     losses = stored_losses(run)
+    trusted_weights = "SELECT * FROM meta WHERE key = 'trusted_weights'"
+    trusted = query(state(run), trusted_weights)
     budget = job["spec"]["training"]["tokenBudget"] = tokens + 24000  # So that the loss falls by more than its noise.
     call(f"{build}/bin/diloco", "run", "--no-tty", "--resume", run,
          changed_manifest(run, training={"tokenBudget": budget}), *more,
@@ -145,15 +155,16 @@ def resume(build, run, *more):
     for shard in range(SHARDS):
         check(schema(state(run, shard)) == CURRENT and before[shard] < commits(state(run, shard)), "lost commits")
     for shard in range(SHARDS):
-        check(not query(state(run, shard), "SELECT * FROM meta WHERE key = 'trusted_weights'"), "other weights")
+        check(query(state(run, shard), trusted_weights) == trusted, "other weights")
     check(not query(state(run), "SELECT * FROM coverage_faults"), "data was lost or counted twice")
     check(query(state(run), "SELECT * FROM trace") == query(state(run), "SELECT * FROM entries"), "the view trace")
     check(query(state(run), "SELECT min(traced = recorded) FROM incarnations") == [(1,)], "the column traced")
     (last_loss,), = query(state(run), "SELECT loss FROM evaluations WHERE which = 'last'")
     check(last_loss < first_loss, f"the validation loss went from {first_loss} to {last_loss}")
     history = load(run / "history.json")
-    check(history["intervals"]["time"][0] < ended, "the earlier history is gone")
-    check_losses(losses[:1] if more else losses, history)  # A rollback discards later ones.
+    if not was_killed:  # Syncers save the history only now and then, so the killed runs have none.
+        check(history["intervals"]["time"][0] < ended, "the earlier history is gone")
+        check_losses(losses[:1] if more else losses, history)  # A rollback discards later ones.
     check(not [event for event in history["events"] if event["time"] > ended and "Warmup" in event["text"]],
           "the warm-up began again")
     call(f"{build}/bin/diloco", "replay", run, "--verify-only")
@@ -162,6 +173,13 @@ def resume(build, run, *more):
 def test_resume_keeps_rounds_settings_and_history(build):
     for run in stored_runs():
         resume(build, run)
+
+
+def test_a_killed_run_opens_and_resumes(build):
+    for run in unpacked(sorted(FIXTURES.glob("killed-*"))):
+        check((state(run) / "tape.db-wal").stat().st_size > 0, "the fixture has no write-ahead log to recover")
+        check_checkpoints_and_exports(f"{build}/bin/diloco", run)
+        resume(build, run, was_killed=True)
 
 
 def test_resume_from_an_old_checkpoint(build):
