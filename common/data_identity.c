@@ -117,18 +117,6 @@ static bool counts_batches(const char *identity)
     return dl_data_identity_number(identity, "num_workers", 10) > 0;
 }
 
-static bool has_scripts_order(const char *identity)
-{
-    return strstr(identity, " order=torch") != NULL || strstr(identity, " order=own") != NULL;
-}
-
-bool dl_data_identity_predates(const char *kept, const char *theirs)
-{
-    bool is_as_long = dl_data_identity_number(kept, "items", 10) == dl_data_identity_number(theirs, "items", 10);
-    return (counts_blocks(kept) && counts_batches(theirs)) ||
-           (is_as_long && has_scripts_order(kept) && !has_scripts_order(theirs));
-}
-
 bool dl_data_identity_differs_in_layout(const char *kept, const char *theirs)
 {
     if (counts_batches(kept) && counts_blocks(theirs)) {

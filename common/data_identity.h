@@ -22,10 +22,6 @@ void dl_data_identity_append_fields(const char *kept, const char *theirs, char *
  * the other words then tell nothing until it has. */
 bool dl_data_identity_differs_in_layout(const char *kept, const char *theirs);
 
-/* Whether `kept` numbers the data in a way that Python packages before 0.2.0 lack, and `theirs` in their way: a stream
- * in blocks against one in batches, or an equally long dataset in the script's order against the job's. */
-bool dl_data_identity_predates(const char *kept, const char *theirs);
-
 /* The value of the word `key` as a number to this base; 0 when there is none. */
 uint64_t dl_data_identity_number(const char *identity, const char *key, int base);
 

@@ -5,5 +5,6 @@
 #define DL_COMMON_VERSION_H
 
 #define DL_VERSION "0.8.0"
+#define DL_VERSION_OLDEST_PEER "0.8.0" /* The previous release, which may run beside this one (common/wire/peer.h). */
 
 #endif

@@ -53,8 +53,7 @@ void sim_liveness_on_apply(struct sim_world *world, uint32_t n, uint32_t fragmen
     const struct dl_sync_spec *sync = &world->config.spec->sync;
     uint32_t shards = world->config.spec->syncer.shards;
     uint64_t newest = world->syncers[fragment % shards].making[fragment / shards].version;
-    bool is_basic = !dl_sync_is_adaptive(sync) || (world->config.old_learners >> n & 1) != 0;
-    if (is_basic && version + sync->merge.staleness_max < newest) {
+    if (!dl_sync_is_adaptive(sync) && version + sync->merge.staleness_max < newest) {
         mark_moving(world, n, fragment);
     }
 }

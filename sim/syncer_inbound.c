@@ -237,9 +237,6 @@ void sim_syncer_packet(struct sim_world *world, uint32_t c, const struct sim_pac
         sim_failover_on_message(world, c, message);
     } else if (conn->member == SY_NO_MEMBER) {
         if (message != NULL && message->type == DL_WIRE_HELLO) {
-            if ((world->config.old_learners >> conn->learner & 1) != 0) {
-                world->scratch.as.hello.features = 0;
-            }
             on_hello(world, c, &message->as.hello);
         }
     } else {

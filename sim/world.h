@@ -50,11 +50,10 @@ struct sim_config {
     uint32_t lacks;       /* The DL_FEATURE_* that no learner has. */
     uint64_t sharded_learners; /* Bit n: learner n defers its snapshots and updates, as PyTorch and JAX do. */
     uint64_t sites
-        [SIM_SITES_MAX];   /* Bit n: learner n is behind that site's relay. The model then has SIM_SITE_PARAMETERS. */
-    uint32_t buffers;      /* Tensors of 64 statistics that the model has; at most 12. */
-    uint64_t old_learners; /* Bit n: learner n speaks protocol 6 without any feature. */
-    uint64_t pass;         /* Positions in a pass over the data, which learners tell the syncer; 0: they do not. */
-    bool finds_pass;       /* As in a stream, a learner knows `pass` only once it has taken the last position. */
+        [SIM_SITES_MAX]; /* Bit n: learner n is behind that site's relay. The model then has SIM_SITE_PARAMETERS. */
+    uint32_t buffers;    /* Tensors of 64 statistics that the model has; at most 12. */
+    uint64_t pass;       /* Positions in a pass over the data, which learners tell the syncer; 0: they do not. */
+    bool finds_pass;     /* As in a stream, a learner knows `pass` only once it has taken the last position. */
     uint32_t read_ahead; /* Learners take so many more batches whenever they have fewer in hand, as several ranks do. */
     double note_share;   /* Steps at which a trainer notes something of its own in the tape. */
     /* Size of the model that the simulated one stands for. Limited links then carry that model's data over TCP, with

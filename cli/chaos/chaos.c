@@ -43,8 +43,6 @@ static const char *list_kinds(uint32_t set, const char *between, char *out, size
 static enum dl_rc parse_type(const char *text, size_t length, uint32_t possible, enum op_chaos_type *type,
                              struct dl_err *err)
 {
-    bool is_old_name = length == strlen("kill-learner") && strncmp(text, "kill-learner", length) == 0;
-    length = is_old_name ? strlen("kill") : length;
     for (int i = 0; i < OP_CHAOS_TYPE_COUNT; i++) {
         if (strlen(names[i]) == length && strncmp(names[i], text, length) == 0 &&
             op_chaos_is((enum op_chaos_type)i, possible)) {

@@ -50,6 +50,7 @@ static const struct dl_record_field spread[] = {
 #define DL_RECORD struct dl_job_status
 const struct dl_record_field dl_job_record = DL_TABLE(
     DL_VALUE("job", job),
+    DL_VALUE("version", version, SHARD_ONLY, OPTIONAL),
     DL_VALUE("shard", shard, SHARD_ONLY),
     DL_VALUE("shards", shards, .preset = 1),
     DL_VALUE("shardsHeard", shards_heard, .preset = 1, .only = DL_FORM_JOB),

@@ -127,7 +127,8 @@ struct dl_spread { /* The seconds that a stage took in recent rounds. */
 
 struct dl_job_status {
     char job[DL_SPEC_NAME_MAX];
-    uint32_t shard; /* Says which one, where this is a single shard's view. */
+    char version[DL_WIRE_RELEASE_MAX]; /* The shard's release; empty: 0.8.0 or earlier. */
+    uint32_t shard;                    /* Says which one, where this is a single shard's view. */
     uint32_t shards, shards_heard;
     uint64_t epoch;
     enum dl_status_phase phase;

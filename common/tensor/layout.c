@@ -367,7 +367,7 @@ static enum dl_rc hash_layout(struct dl_layout *layout, enum dl_layout_kind kind
             hash = dl_hash64(bytes, sizeof bytes, hash);
         }
     }
-    layout->hash = layout->weights_hash = hash;
+    layout->hash = hash;
     return DL_OK;
 }
 
@@ -468,11 +468,7 @@ static enum dl_rc append_buffers(const struct dl_layout *weights, const struct d
                                        .count = slice->count};
     }
     (void)pack(cut.pieces, weights->slice_count, cut.count, weights->fragment_count);
-    enum dl_rc rc = assemble(tensors, tensor_count, weights->fragment_count, kind, &cut, out, err);
-    if (rc == DL_OK) {
-        (*out)->weights_hash = weights->hash;
-    }
-    return rc;
+    return assemble(tensors, tensor_count, weights->fragment_count, kind, &cut, out, err);
 }
 
 enum dl_rc dl_layout_new(const struct dl_tensor *tensors, uint32_t tensor_count, uint32_t fragment_count,

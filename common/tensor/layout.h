@@ -67,7 +67,6 @@ struct dl_layout {
     uint64_t elements;            /* Elements of the whole model. */
     uint64_t padded_elements_max; /* The largest fragment's. */
     uint64_t hash;                /* Over kind, fragment count, tensors, slices. */
-    uint64_t weights_hash;        /* The hash of the layout without the buffers; `hash` if there is no such layout. */
 };
 
 static inline bool dl_fragment_has_buffers(const struct dl_fragment *fragment)

@@ -146,10 +146,3 @@ enum dl_rc dl_ws_response(const char *bytes, size_t size, bool closed, const cha
     }
     return rc;
 }
-
-bool dl_ws_offers_options(const char *bytes, size_t size)
-{
-    struct dl_http_head head;
-    return dl_http_parse(DL_HTTP_RESPONSE, bytes, size, &head) == DL_OK &&
-           dl_http_header_is(&head, DL_WIRE_OPTIONS_HEADER, "1");
-}

@@ -36,7 +36,4 @@ DL_MUST_CHECK enum dl_rc dl_ws_request(const char *host, const char *port, const
 DL_MUST_CHECK enum dl_rc dl_ws_response(const char *bytes, size_t size, bool closed, const char *key, size_t *used,
                                         struct dl_err *err);
 
-/* Whether the accepted answer, which is `size` bytes long, offers optional fields (common/wire/wire.h). */
-bool dl_ws_offers_options(const char *bytes, size_t size);
-
 #endif

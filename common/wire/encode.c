@@ -169,12 +169,6 @@ static enum dl_rc write_option(struct writer *writer, const struct dl_wire_forma
 enum dl_rc dl_wire_encode(const struct dl_wire_message *message, uint8_t *out, size_t out_bytes, size_t *used,
                           struct dl_err *err)
 {
-    return dl_wire_encode_for(DL_FEATURES, message, out, out_bytes, used, err);
-}
-
-enum dl_rc dl_wire_encode_for(uint32_t features, const struct dl_wire_message *message, uint8_t *out, size_t out_bytes,
-                              size_t *used, struct dl_err *err)
-{
     const struct dl_wire_format *format = dl_wire_format_of(message->type);
     if (format == NULL || message->type == DL_WIRE_CHUNK) {
         return dl_err_set(err, DL_EINVAL, "encode message: type %d is no control message", (int)message->type);
@@ -186,7 +180,7 @@ enum dl_rc dl_wire_encode_for(uint32_t features, const struct dl_wire_message *m
             return rc;
         }
     }
-    for (size_t i = 0; (features & DL_FEATURE_OPTIONS) != 0 && i < format->option_count; i++) {
+    for (size_t i = 0; i < format->option_count; i++) {
         enum dl_rc rc = write_option(&writer, format, i, message, err);
         if (rc != DL_OK) {
             return rc;

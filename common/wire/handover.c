@@ -4,7 +4,7 @@
 #include <stdbool.h>
 #include <stdio.h>
 
-const char *const dl_origin_names[] = {"none", "peer", "stored", "fresh", "skipped", "unreported", NULL};
+const char *const dl_origin_names[] = {"none", "peer", "stored", "fresh", "skipped", NULL};
 
 static const char *moments_text(enum dl_origin moments)
 {
@@ -14,7 +14,6 @@ static const char *moments_text(enum dl_origin moments)
     case DL_ORIGIN_STORED: return "stored optimizer moments";
     case DL_ORIGIN_FRESH: return "fresh optimizer moments, since no learner or store provided them";
     case DL_ORIGIN_SKIPPED: return "fresh optimizer moments, since they are too large to wait for";
-    case DL_ORIGIN_UNREPORTED: return "optimizer moments that its version does not report";
     }
     return "";
 }

@@ -12,7 +12,7 @@
 
 /* These enums have wire values, and diloco.h has the same ones. */
 enum dl_holding {
-    DL_HOLDING_UNKNOWN = 0, /* An older learner, or a trainer without essential state. It counts as a holder. */
+    DL_HOLDING_UNKNOWN = 0, /* A trainer without essential state. It counts as a holder. */
     DL_HOLDING_LOADING = 1, /* It is still joining, and misses nothing essential. */
     DL_HOLDING_SEEKING = 2, /* It is still joining, and misses essential state. */
     DL_HOLDING_LACKS = 3,   /* It trains without essential state that another learner had. */
@@ -24,8 +24,7 @@ enum dl_origin {
     DL_ORIGIN_PEER = 1,
     DL_ORIGIN_STORED = 2,
     DL_ORIGIN_FRESH = 3,
-    DL_ORIGIN_SKIPPED = 4,    /* Fresh, because the moments are too large to wait for. */
-    DL_ORIGIN_UNREPORTED = 5, /* Only in a status: an older learner has copied an unknown part of a peer's state. */
+    DL_ORIGIN_SKIPPED = 4, /* Fresh, because the moments are too large to wait for. */
 };
 extern const char *const dl_origin_names[]; /* Ends with NULL. */
 

@@ -66,6 +66,7 @@ static const struct dl_wire_field hello_options[] = {
     U64(hello, relay, 0, UINT64_MAX),
     HANDOVER(hello),
     U32(hello, data_revision, 0, UINT32_MAX),
+    TEXT(hello, version),
 };
 
 static const struct dl_wire_field welcome_fields[] = {
@@ -106,6 +107,7 @@ static const struct dl_wire_field welcome_options[] = {
     COUNTER(welcome, job_steps),
     U32(welcome, training, 0, DL_SPEC_LEARNERS_MAX),
     U64(welcome, session, 0, UINT64_MAX),
+    TEXT(welcome, version),
 };
 
 static const struct dl_wire_field refuse_fields[] = {

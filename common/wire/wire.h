@@ -12,9 +12,8 @@
  * DL_LEAF_BYTES: their leaves are those of the content. In every list of fragments the indices strictly ascend.
  *
  * Optional fields follow the fixed ones, each as tag u8, length u16 and value, in ascending order of tags. A field that
- * is zero or empty is left out, and unknown tags are skipped. The first programs of protocol 6 reject optional fields,
- * so they are negotiated: the syncer offers them with DL_WIRE_OPTIONS_HEADER in its answer to the upgrade, and the
- * learner accepts with DL_FEATURE_OPTIONS in HELLO.
+ * is zero or empty is left out, and unknown tags are skipped. Learners of 0.8.0 send optional fields only if the
+ * syncer's answer to the upgrade has DL_WIRE_OPTIONS_HEADER.
  *
  * How a connection goes:
  *     learner                            syncer
@@ -69,6 +68,7 @@
 #define DL_WIRE_HELLO_PAYLOAD_MAX (32u * 1024 * 1024) /* Holds the tensor table. */
 #define DL_WIRE_QUANTIZED_BLOCKS 256u /* Blocks in a chunk on a slow link, so that control messages pass soon. */
 #define DL_WIRE_UID_MAX 64
+#define DL_WIRE_RELEASE_MAX 32
 #define DL_WIRE_TEXT_MAX 256
 #define DL_WIRE_WARNING_MAX 640
 #define DL_WIRE_TRAINER_MAX 96
@@ -88,21 +88,12 @@
 #define DL_WIRE_OPTIONS_HEADER "Diloco-Options" /* With the value "1". */
 
 /* HELLO lists the features that a learner supports, and WELCOME those that the connection uses. */
-#define DL_FEATURE_OPTIONS 1u     /* Optional fields. */
-#define DL_FEATURE_ADAPTIVE 2u    /* The adaptive exchange of docs/protocol.md. */
-#define DL_FEATURE_SETTINGS 4u    /* The learner takes the job's settings from WELCOME. */
-#define DL_FEATURE_ORTHOGONAL 8u  /* The learner follows DL_PULL_ORTHOGONAL. */
-#define DL_FEATURE_FAILOVER 16u   /* The learner keeps RECORDs, and refuses a syncer of an earlier term. */
-#define DL_FEATURE_STREAM 32u     /* The learner follows DL_UPDATE_EXACT. */
-#define DL_FEATURE_FLUSH 64u      /* The syncer pulls every fragment of a learner that reports `is_leaving`. */
-#define DL_FEATURE_FAITHFUL 128u  /* The learner follows a PULL's `is_faithful`, and repeats its `stage` in PUSHes. */
-#define DL_FEATURE_BOOKMARKS 256u /* Shard 0 stores BOOKMARKs, and answers requests for them. */
-#define DL_FEATURE_TAILS 512u     /* Buffers may travel in a codec of their own (common/tensor/packing.h). */
-#define DL_FEATURE_HANDOVER 1024u /* The learner confirms its state, and may ask for PEERS again (handover.h). */
-#define DL_FEATURES                                                                                                    \
-    (DL_FEATURE_OPTIONS | DL_FEATURE_ADAPTIVE | DL_FEATURE_SETTINGS | DL_FEATURE_ORTHOGONAL | DL_FEATURE_FAILOVER |    \
-     DL_FEATURE_STREAM | DL_FEATURE_FLUSH | DL_FEATURE_FAITHFUL | DL_FEATURE_BOOKMARKS | DL_FEATURE_TAILS |            \
-     DL_FEATURE_HANDOVER)
+#define DL_FEATURE_ADAPTIVE 2u   /* The adaptive exchange of docs/protocol.md. */
+#define DL_FEATURE_ORTHOGONAL 8u /* The learner follows DL_PULL_ORTHOGONAL. */
+#define DL_FEATURE_TAILS 512u    /* Buffers may travel in a codec of their own (common/tensor/packing.h). */
+/* Every supported peer has these bits (peer.h). They are sent because 0.8.0 tests each of them. */
+#define DL_FEATURES_REQUIRED (1u | 4u | 16u | 32u | 64u | 128u | 256u | 1024u)
+#define DL_FEATURES (DL_FEATURES_REQUIRED | DL_FEATURE_ADAPTIVE | DL_FEATURE_ORTHOGONAL | DL_FEATURE_TAILS)
 
 enum dl_wire_type { /* Wire values: never renumber. */
                     DL_WIRE_HELLO = 1,
@@ -244,9 +235,10 @@ struct dl_wire_hello {
     uint32_t features;  /* DL_FEATURE_* */
     uint8_t quantized;  /* 1: some version that it holds came with DL_UPDATE_QUANTIZED. */
     uint64_t cut_epoch; /* The epoch of the last connection that was lost in the middle of a transfer; 0: none was. */
-    uint64_t relay;     /* The random id of the site's relay that the connection passes; 0: none, or an older one. */
+    uint64_t relay;     /* The random id of the site's relay that the connection passes; 0: none. */
     struct dl_handover handover;
-    uint32_t data_revision; /* The training.data.revision that the process was started for; 0: not said. */
+    uint32_t data_revision;            /* The training.data.revision that the process was started for; 0: not said. */
+    char version[DL_WIRE_RELEASE_MAX]; /* The sender's DL_VERSION. */
 };
 
 struct dl_wire_welcome {
@@ -285,7 +277,8 @@ struct dl_wire_welcome {
     uint8_t main;                     /* enum dl_main */
     uint64_t job_steps;               /* As in PULL. */
     uint32_t training;
-    uint64_t session; /* A random id with which this connection can be resumed; 0: it cannot. */
+    uint64_t session;                  /* A random id with which this connection can be resumed; 0: it cannot. */
+    char version[DL_WIRE_RELEASE_MAX]; /* The syncer's DL_VERSION. */
 };
 
 struct dl_wire_refuse {
@@ -632,10 +625,6 @@ DL_MUST_CHECK enum dl_rc dl_wire_decode(enum dl_wire_type type, const uint8_t *p
  * does not fit: `*used` then holds what is needed. */
 DL_MUST_CHECK enum dl_rc dl_wire_encode(const struct dl_wire_message *message, uint8_t *out, size_t out_bytes,
                                         size_t *used, struct dl_err *err);
-
-/* As dl_wire_encode, for a peer with these features: optional fields are left out unless it accepts them. */
-DL_MUST_CHECK enum dl_rc dl_wire_encode_for(uint32_t features, const struct dl_wire_message *message, uint8_t *out,
-                                            size_t out_bytes, size_t *used, struct dl_err *err);
 
 /* Header and 16-byte prefix of a CHUNK whose data is sent from where it lies: writes DL_WIRE_HEADER_BYTES +
  * DL_WIRE_CHUNK_PREFIX_BYTES bytes to `out`. The checksum reads `data` once. */

@@ -112,8 +112,7 @@ static void ask_tuner(const struct sim_plan *plan, const uint32_t of_pool[SIM_PO
         for (uint32_t n = 0; n < of_pool[i]; n++) {
             links[count++] = (struct sy_link){.up_bytes_per_second = sim_pool_rate(&plan->pools[i], of_pool[i]) / 8,
                                               .rtt_seconds = 2 * plan->pools[i].latency_seconds,
-                                              .may_mirror = true,
-                                              .may_stream = true};
+                                              .may_mirror = true};
         }
     }
     const struct sy_workload work = {.fragments = sync->fragments,

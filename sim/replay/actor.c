@@ -58,6 +58,7 @@ static void make_welcome(struct sim_actor *actor, uint32_t shard)
     memset(welcome, 0, sizeof *welcome);
     welcome->learner = (uint32_t)DL_MAX(actor->who->learner, 0);
     welcome->admission = welcome->epoch = 1;
+    welcome->features = DL_FEATURES_REQUIRED;
     welcome->shard = shard;
     welcome->shards = actor->record->shards;
     welcome->fragments_total = actor->record->layout->fragment_count;

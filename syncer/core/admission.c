@@ -222,14 +222,10 @@ static enum dl_rc check_manifest(const struct sy_core *core, const struct sy_app
     return DL_OK;
 }
 
-/* Released Python packages recognize these texts by their first word. */
 static const char *data_remedy(const char *kept, const char *theirs, bool is_site)
 {
     if (dl_data_identity_differs_in_layout(kept, theirs)) {
         return "the learner joins again with the job's layout";
-    }
-    if (dl_data_identity_predates(kept, theirs)) {
-        return "upgrade a package older than 0.2.0, or start a new job with DILOCO_LEDGER=0.1 on all learners";
     }
     return is_site ? "copy the job's, or train on this site's own with data=False (callbacks: share_data=False)"
                    : "put them back and suspend and resume the job, or raise spec.training.data.revision";

@@ -30,7 +30,7 @@ void sy_holds_assign(struct sy_holds *holds, uint32_t m)
     holds->members[m] = (struct sy_member_holds){0};
 }
 
-/* Learners of 0.4.0 and earlier send no HELD for a fragment that they have, so such a fragment must not be held. */
+/* A learner sends no HELD for a fragment that it has, so such a fragment must not be held. */
 void sy_holds_hello(struct sy_holds *holds, uint32_t m, bool has_peers)
 {
     const struct sy_shard *shard = holds->exchange->shard;

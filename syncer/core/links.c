@@ -97,8 +97,6 @@ void sy_links_connect(struct sy_links *links, uint32_t m, uint64_t relay)
     if (plan->stride == 0 || !sy_is_adaptive(&links->roster->members[m])) {
         *plan = (struct sy_link_plan){.up = dl_sync_push_codec(sync), .down = dl_sync_version_codec(sync), .stride = 1};
     }
-    links->members[m].measured.may_stream = (links->roster->members[m].features & DL_FEATURE_STREAM) != 0;
-    plan->on_stream &= links->members[m].measured.may_stream;
     sy_links_find_billed(links);
     sy_links_invalidate(links);
 }
@@ -128,7 +126,7 @@ static void take_rate(struct sy_links *links, double *planned, double measured)
 static bool is_relayed(const struct sy_links *links, uint32_t m)
 {
     const struct sy_member *member = &links->roster->members[m];
-    return sy_is_learner(member) && (member->features & DL_FEATURE_RELAY) != 0 && links->members[m].measured.may_stream;
+    return sy_is_learner(member) && (member->features & DL_FEATURE_RELAY) != 0;
 }
 
 static bool have_one_relay(const struct sy_links *links, uint32_t m, uint32_t other)

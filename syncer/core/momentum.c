@@ -23,10 +23,9 @@ bool sy_core_orthogonalizes(const struct sy_core *core, uint32_t m)
     return is_wanted && core->shard.has_matrices && can_orthogonalize(core, m);
 }
 
-bool sy_core_is_faithful(const struct sy_core *core, uint32_t m)
+bool sy_core_is_faithful(const struct sy_core *core)
 {
-    return core->shard.spec->sync.rule >= DL_RULE_FAITHFUL &&
-           (core->roster.members[m].features & DL_FEATURE_FAITHFUL) != 0;
+    return core->shard.spec->sync.rule >= DL_RULE_FAITHFUL;
 }
 
 /* The interval in force stands for the pushes' steps, which a learner could misreport to flush the momentum. */

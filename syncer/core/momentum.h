@@ -9,7 +9,7 @@
 bool sy_core_orthogonalizes(const struct sy_core *core, uint32_t member);
 
 /* Whether they ask for the pushes of DL_RULE_FAITHFUL. */
-bool sy_core_is_faithful(const struct sy_core *core, uint32_t member);
+bool sy_core_is_faithful(const struct sy_core *core);
 
 /* The step scale for a pull of this member, in percent; 0: none. It is fixed once the run's length is known. */
 uint8_t sy_core_step_scale(struct sy_core *core, uint32_t member);

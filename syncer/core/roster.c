@@ -114,7 +114,7 @@ void sy_roster_set_trained(struct sy_roster *roster, uint32_t m, bool trained)
 void sy_roster_set_leaving(struct sy_roster *roster, uint32_t m)
 {
     struct sy_member *member = &roster->members[m];
-    member->is_leaving = sy_is_adaptive(member) && (member->features & DL_FEATURE_FLUSH) != 0;
+    member->is_leaving = sy_is_adaptive(member);
 }
 
 void sy_roster_set_remote(struct sy_roster *roster, uint32_t learner, bool is_remote)

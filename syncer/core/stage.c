@@ -92,21 +92,20 @@ bool sy_stage_is_ambiguous(const struct sy_stage *stage, double steps, double ru
            !stage->has_factors && fmax(steps, run_steps) >= CONTINUED_STEPS_MIN && sy_shard_squares(shard).trained > 0;
 }
 
-/* Takes the stage that most learners repeat. Returns false if all of them are too old for that. */
-static bool follow(const struct sy_stage *stage, enum dl_stage *found)
+/* Takes the stage that most learners repeat. */
+static void follow(const struct sy_stage *stage, enum dl_stage *found)
 {
     const struct sy_roster *roster = stage->roster;
-    uint32_t able = 0, votes[2 + DL_STAGE_FINE_TUNING] = {0};
+    uint32_t voters = 0, votes[2 + DL_STAGE_FINE_TUNING] = {0};
     for (uint32_t m = 0; m < roster->end; m++) {
-        if (sy_is_training(&roster->members[m]) && (roster->members[m].features & DL_FEATURE_FAITHFUL) != 0) {
-            able++;
+        if (sy_is_training(&roster->members[m])) {
+            voters++;
             votes[stage->repeated[m]]++;
         }
     }
     for (enum dl_stage one = DL_STAGE_AUTO; one <= DL_STAGE_FINE_TUNING; one++) {
-        *found = 2 * votes[1 + one] > able ? one : *found;
+        *found = 2 * votes[1 + one] > voters ? one : *found;
     }
-    return able > 0 || sy_roster_training(roster) == 0;
 }
 
 /* An adapter adds to frozen weights that the syncer does not have, so its own norm says nothing about how far the model
@@ -137,8 +136,11 @@ void sy_stage_update(struct sy_stage *stage, double steps, double interval)
         return;
     }
     enum dl_stage found = stage->decided;
-    bool follows = is_faithful(stage) && !stage->is_decider && follow(stage, &found);
-    found = follows || found != DL_STAGE_AUTO ? found : judge(stage, steps, interval);
+    if (is_faithful(stage) && !stage->is_decider) {
+        follow(stage, &found);
+    } else if (found == DL_STAGE_AUTO) {
+        found = judge(stage, steps, interval);
+    }
     if (found != stage->decided && found == DL_STAGE_PRETRAINING) {
         sy_queue_note(shard->queue, false, "outer gradients are orthogonalized from now on step=%.0f", steps);
     } else if (found != stage->decided && found == DL_STAGE_FINE_TUNING) {

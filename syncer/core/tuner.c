@@ -143,7 +143,7 @@ static struct sy_link_plan plain_plan(const struct dl_sync_spec *sync, const str
     struct sy_link_plan plan = {.up = sync->compression, .down = sync->broadcast_compression, .stride = 1};
     struct sy_link_plan stream = {.down = stream_codec(sync, work, DL_CODEC_INT4, UINT32_MAX), .on_stream = true};
     double load_max = link->is_streaming ? LOAD_STAY : LOAD_FINE;
-    if (dl_sync_streams(sync) && link->may_stream &&
+    if (dl_sync_streams(sync) &&
         is_carried(work, down_steps_of(work, &stream, down), down, DL_MAX(sync->interval, interval), load_max)) {
         plan.on_stream = true;
         plan.down = stream_codec(sync, work, dl_fast_update_codec(sync, codec_interval(work, interval)), interval);
@@ -161,7 +161,7 @@ static void plan_slow_updates(const struct dl_sync_spec *sync, const struct sy_w
         plan->is_slow = true;
     }
     if (plan->down > DL_CODEC_BF16 && !link->may_mirror) {
-        plan->on_stream = dl_sync_streams(sync) && link->may_stream;
+        plan->on_stream = dl_sync_streams(sync);
         plan->down = plan->on_stream ? stream_codec(sync, work, DL_CODEC_INT2, interval) : DL_CODEC_BF16;
         plan->is_slow = true;
     }

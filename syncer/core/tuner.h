@@ -34,7 +34,6 @@ struct sy_link {
     double rtt_seconds;
     double exchange_seconds; /* Training-thread time for one exchange of one fragment. */
     double shared;           /* The share of its bytes that a site's relay saves by adding pushes up. */
-    bool may_stream;         /* The learner can follow the update stream. */
     bool is_streaming;       /* It does so now, as a fast link. */
     bool may_mirror;         /* The syncer has memory for a mirror of this learner's base copy. */
     bool is_billed;          /* It leads to another zone or site. */

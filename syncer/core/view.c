@@ -79,10 +79,6 @@ bool sy_core_member(const struct sy_core *core, uint32_t m, struct sy_member_vie
     if (sy_is_adaptive(member) && report->step_seconds > 0 && core->links.work.step_seconds > 0) {
         view->needed_bytes_per_second = sy_tune_needed_bandwidth(&core->shard.spec->sync, &core->links.work);
     }
-    if (peer->recovered && (member->features & DL_FEATURE_HANDOVER) == 0) {
-        view->handover.moments = DL_ORIGIN_UNREPORTED;
-        view->handover.essential = DL_ORIGIN_PEER;
-    }
     sy_work_of_member(&core->work, m, view);
     view->tokens_lost += wasted_tokens(core, m);
     memcpy(view->uid, member->uid, sizeof view->uid);

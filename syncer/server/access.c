@@ -115,11 +115,6 @@ static bool admit_site(const struct sy_conn *conn, struct dl_wire_hello *hello, 
     if (grant->serial < conn->server->access->generations[DL_ROLE_LEARNER][hello->learner].first) {
         return refuse(refuse_with, "learner %d was banned: ask for a new invitation", hello->learner);
     }
-    if ((hello->features & DL_FEATURE_SETTINGS) == 0 &&
-        sy_sites_is_outdated(conn->server, grant, sy_hello_is_built_in(hello))) {
-        return refuse(refuse_with, "the job's settings have changed, and this learner is too old to follow them: "
-                                   "upgrade diloco, or ask the job's owner for a new invitation");
-    }
     snprintf(hello->site, sizeof hello->site, "%s", grant->site);
     return sy_site_code_admits(conn->server, grant, hello->trainer, refuse_with);
 }

@@ -16,7 +16,6 @@
 #include "syncer/server/fragments.h"
 #include "syncer/server/layout.h"
 #include "syncer/server/tape.h"
-#include "syncer/server/weights_only.h"
 
 /* Compares a built-in trainer's tensors with those that follow from the syncer's manifest. */
 static enum dl_rc compare_with_manifest(const struct dl_spec *spec, const struct dl_layout *theirs, struct dl_err *err)
@@ -34,16 +33,6 @@ static enum dl_rc compare_with_manifest(const struct dl_spec *spec, const struct
     return rc;
 }
 
-static bool has_buffers(const struct dl_layout *layout)
-{
-    for (uint32_t i = 0; i < layout->tensor_count; i++) {
-        if (dl_tensor_is_buffer(&layout->tensors[i])) {
-            return true;
-        }
-    }
-    return false;
-}
-
 static enum dl_rc apply(const struct sy_conn *conn, const struct dl_wire_hello *hello, const struct dl_layout *theirs,
                         struct sy_ruling *ruling, struct dl_wire_refuse *refuse)
 {
@@ -56,15 +45,8 @@ static enum dl_rc apply(const struct sy_conn *conn, const struct dl_wire_hello *
         application.manifest_difference = from_manifest.text;
     }
     if (server->fragments->layout != NULL && dl_layout_compare(server->fragments->layout, theirs, &from_job) != DL_OK) {
-        if (has_buffers(server->fragments->layout) && !has_buffers(theirs) && !sy_hello_is_built_in(hello)) {
-            snprintf(difference, sizeof difference,
-                     "the job's tensors include buffers and this process has none: upgrade its diloco package, or "
-                     "start a new job with DILOCO_BUFFERS=named on all learners; %.100s",
-                     from_job.text);
-        } else {
-            snprintf(difference, sizeof difference, "%.170s (here: the job's tensors%s%s)", from_job.text,
-                     server->admission->layout_from[0] != 0 ? ", brought by " : "", server->admission->layout_from);
-        }
+        snprintf(difference, sizeof difference, "%.170s (here: the job's tensors%s%s)", from_job.text,
+                 server->admission->layout_from[0] != 0 ? ", brought by " : "", server->admission->layout_from);
         application.layout_difference = difference;
     }
     return sy_core_on_application(server->core, &application, ruling, refuse);
@@ -90,7 +72,7 @@ static bool is_layout_in_use(const struct sy_server *server)
     return false;
 }
 
-/* An evaluator or an older learner may have brought the stored table, without a description of the model. */
+/* An evaluator or a C trainer may have brought the stored table, without a description of the model. */
 static bool adds_description(const struct sy_server *server, const struct dl_wire_hello *hello)
 {
     struct sy_store_layout stored;
@@ -233,18 +215,11 @@ bool sy_server_admits(struct sy_conn *conn, const struct dl_wire_hello *hello, s
         return false;
     }
     assert(theirs != NULL);
-    rc = sy_weights_only_admits(server, hello, theirs);
-    conn->is_weights_only = rc == DL_OK;
-    assert(!conn->is_weights_only || server->fragments->layout != NULL);
-    if (rc == DL_AGAIN) {
-        *refuse = (struct dl_wire_refuse){.code = DL_REFUSE_BUSY, .text = "waiting for the job's initial parameters"};
-    } else {
-        rc = apply(conn, hello, conn->is_weights_only ? server->fragments->layout : theirs, &ruling, refuse);
-    }
+    rc = apply(conn, hello, theirs, &ruling, refuse);
     if (rc == DL_OK) {
         dismiss(server, &ruling);
         keep_data(server);
-        rc = conn->is_weights_only ? DL_OK : keep_tensors(server, hello, &theirs, ruling.describes_job, &err);
+        rc = keep_tensors(server, hello, &theirs, ruling.describes_job, &err);
         if (rc != DL_OK) {
             refuse_for_error(rc, &err, refuse);
         }
@@ -258,8 +233,8 @@ bool sy_server_admits(struct sy_conn *conn, const struct dl_wire_hello *hello, s
 static bool has_description(const struct sy_conn *conn, struct sy_store_layout *stored)
 {
     const struct sy_server *server = conn->server;
-    return conn->role == DL_ROLE_LEARNER && !conn->is_weights_only && server->options->shard == 0 &&
-           server->store != NULL && sy_store_get_layout(server->store, stored) == DL_OK;
+    return conn->role == DL_ROLE_LEARNER && server->options->shard == 0 && server->store != NULL &&
+           sy_store_get_layout(server->store, stored) == DL_OK;
 }
 
 /* Returns whether the learner's description has become the job's. */

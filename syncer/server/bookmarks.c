@@ -44,8 +44,8 @@ static bool is_trusted(const struct sy_conn *conn)
 enum dl_rc sy_bookmarks_on_message(struct sy_conn *conn, const struct dl_wire_bookmark *bookmark, struct dl_err *err)
 {
     struct sy_server *server = conn->server;
-    if (server->options->shard != 0 || (conn->features & DL_FEATURE_BOOKMARKS) == 0) {
-        return dl_err_set(err, DL_EPROTO, "bookmark: only for shard 0, after the feature was granted");
+    if (server->options->shard != 0) {
+        return dl_err_set(err, DL_EPROTO, "bookmark: only for shard 0");
     }
     if (bookmark->part.size == 0) {
         answer(conn, bookmark);

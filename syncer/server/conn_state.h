@@ -88,7 +88,6 @@ struct sy_conn {
     uint64_t generation; /* Which start of the learner it is, as far as anybody counts; see access.c. */
     uint64_t admission, nonce;
     uint32_t features;      /* DL_FEATURE_* in use; none before WELCOME. */
-    bool is_weights_only;   /* It has not registered the model's buffers: see weights_only.h. */
     bool asks_to_finish;    /* Its training script wants to stop early: see tape.c. */
     uint32_t incarnation;   /* The store's number for this learner process. */
     uint64_t tape_received; /* Entries of the event tape have arrived up to this position. */

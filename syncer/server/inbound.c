@@ -13,6 +13,8 @@
 #include "common/mem.h"
 #include "common/net/socket.h"
 #include "common/tensor/codec.h"
+#include "common/version.h"
+#include "common/wire/peer.h"
 #include "syncer/core/admission.h"
 #include "syncer/server/access.h"
 #include "syncer/server/admission.h"
@@ -32,7 +34,6 @@
 #include "syncer/server/tape.h"
 #include "syncer/server/times.h"
 #include "syncer/server/transmit.h"
-#include "syncer/server/weights_only.h"
 
 #define EVALUATION_NS (5 * DL_NS_PER_MS)
 #define GATEWAY_UNSENT_BYTES (32 * 1024)
@@ -71,11 +72,11 @@ static void welcome(struct sy_conn *conn, uint32_t member, const struct dl_wire_
     }
     welcome->fragments_total = server->fragments->layout->fragment_count;
     welcome->layout = (uint8_t)server->fragments->layout->kind;
-    welcome->layout_hash =
-        conn->is_weights_only ? server->fragments->layout->weights_hash : server->fragments->layout->hash;
+    welcome->layout_hash = server->fragments->layout->hash;
+    memcpy(welcome->version, DL_VERSION, sizeof DL_VERSION);
     welcome->run = server->options->shard == 0 ? server->run : 0;
     memcpy(welcome->data_before, sy_server_data_before(server, member), sizeof welcome->data_before);
-    if (welcome->shard == 0 && (welcome->features & DL_FEATURE_SETTINGS) != 0) {
+    if (welcome->shard == 0) {
         dl_settings_write(server->spec, welcome->settings);
     }
     dl_ticket_key(server->options->token, hello->uid, hello->nonce, welcome->serve_key);
@@ -151,7 +152,12 @@ static void on_hello(struct sy_conn *conn, const struct dl_wire_hello *received)
     struct dl_wire_refuse refuse = {0};
     static struct dl_wire_hello hello; /* Static because it is large. Only the network thread uses it. */
     hello = *received;
-    conn->features = hello.features & DL_FEATURE_OPTIONS; /* For a refusal. WELCOME settles the rest. */
+    const char *peer = hello.role == DL_ROLE_LEARNER ? "learner (or its relay)" : "evaluator";
+    if (!dl_peer_is_supported(hello.features, hello.version, peer, "syncer", refuse.text)) {
+        refuse.code = DL_REFUSE_VERSION;
+        refuse_other(conn, &hello, &refuse);
+        return;
+    }
     conn->failover.offer = sy_offer_of(server->spec, &hello, conn->credential.holder == DL_HOLDER_SITE);
     if (server->is_electing) {
         sy_takeover_on_hello(conn, &hello);
@@ -219,7 +225,7 @@ static uint64_t expected_bytes(const struct sy_conn *conn, const struct dl_wire_
     }
     const struct dl_fragment *fragment = &server->fragments->layout->fragments[push->fragment];
     return push->has_tail != 0 ? dl_packing_bytes(dl_packing_of_push(fragment, codec, true))
-                               : dl_codec_bytes(codec, sy_conn_elements(conn, push->fragment));
+                               : dl_codec_bytes(codec, fragment->padded_elements);
 }
 
 /* Forgets transfers that the learner has given up. It may stop sending a push when that is refused or the fragment is

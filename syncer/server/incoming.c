@@ -66,7 +66,6 @@ struct sy_incoming *sy_incoming_new(struct sy_server *server, struct sy_conn *co
                                  .codec = (enum dl_codec)announced->codec,
                                  .has_tail = announced->has_tail != 0,
                                  .intact = true,
-                                 .is_weights_only = conn->is_weights_only,
                                  .begun_ns = server->now_ns,
                                  .bytes = announced->bytes,
                                  .encoded = encoded,

@@ -23,7 +23,6 @@ struct sy_incoming {
     enum dl_codec codec;
     bool has_tail;
     bool complete, intact; /* All bytes are there; no checksum failed. */
-    bool is_weights_only;  /* The zeros in place of its buffers are padding. */
     bool in_task;          /* The pipeline reads `encoded`, so the push must stay until its task is done. */
     int64_t begun_ns;
     uint64_t bytes;

@@ -95,8 +95,7 @@ static void build(struct sy_server *server)
 
 static bool takes_record(const struct sy_conn *conn)
 {
-    return conn->state == SY_CONN_JOINED && conn->role == DL_ROLE_LEARNER &&
-           (conn->features & DL_FEATURE_FAILOVER) != 0 && conn->control_bytes <= QUEUED_BYTES_MAX;
+    return conn->state == SY_CONN_JOINED && conn->role == DL_ROLE_LEARNER && conn->control_bytes <= QUEUED_BYTES_MAX;
 }
 
 static void send_record(struct sy_conn *conn)

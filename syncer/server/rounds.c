@@ -135,8 +135,8 @@ static void merge(struct sy_server *server, const struct sy_action *action)
         who->trimmed = from->trimmed;
         who->sum = from->sum;
         who->spread = from->sum != 0 ? push->summed->spread : NULL;
-        who->skips_buffers = push->is_weights_only || from->weight <= 0 ||
-                             !sy_buffers_accept(&state->buffers, task->version, from->facts.base_version);
+        who->skips_buffers =
+            from->weight <= 0 || !sy_buffers_accept(&state->buffers, task->version, from->facts.base_version);
         tokens += from->merged_tokens;
     }
     state->arrival_ns = server->now_ns;

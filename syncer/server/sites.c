@@ -6,10 +6,7 @@
 #include "common/clock.h"
 #include "common/grants_file.h"
 #include "common/mem.h"
-#include "common/spec/recorded.h"
-#include "common/spec/settings.h"
 #include "common/spec/shared.h"
-#include "common/tape_db.h"
 #include "syncer/core/seats.h"
 #include "syncer/core/sharing.h"
 #include "syncer/server/access_state.h"
@@ -31,11 +28,6 @@ struct sy_sites {
     struct dl_grants grants;
     struct dl_err last_order;
     uint64_t orders;
-    uint32_t outdated_count;
-    struct outdated { /* How the job's settings have changed since an invitation was written. */
-        uint64_t serial;
-        bool has_other_trust, has_other_trainer;
-    } outdated[DL_GRANTS_MAX];
     struct sy_seat seats[DL_GRANT_IDS_MAX];
     int64_t next_poll_ns[DL_GRANT_IDS_MAX]; /* By a machine's first learner id: when its next request is overdue. */
     struct traffic_sample {
@@ -43,43 +35,6 @@ struct sy_sites {
         uint64_t bytes[DL_GRANT_IDS_MAX]; /* By learner id. */
     } older, newer;
 };
-
-/* Compares the job with the one that the tape had when each invitation was written. */
-static enum dl_rc find_outdated(struct sy_server *server, struct dl_tape_db *tape, struct dl_err *err)
-{
-    struct sy_sites *sites = server->sites;
-    DL_AUTO_QUERY *row = NULL;
-    enum dl_rc rc = dl_tape_db_query(
-        tape, "SELECT spec FROM specs JOIN epochs USING(epoch) WHERE opened_ns / 1000 <= ? ORDER BY epoch DESC LIMIT 1",
-        &row, err);
-    for (uint32_t i = 0; rc == DL_OK && i < sites->grants.count; i++) {
-        struct dl_spec *then = NULL;
-        sqlite3_reset(row);
-        SQL_BIND(row, SQL_INT(sites->grants.items[i].serial));
-        const char *text = sqlite3_step(row) == SQLITE_ROW ? (const char *)sqlite3_column_text(row, 0) : NULL;
-        rc = text != NULL ? dl_spec_parse_recorded(text, strlen(text), "the job in the tape", &then, err) : DL_OK;
-        if (then != NULL) {
-            sites->outdated[sites->outdated_count++] = (struct outdated){
-                .serial = sites->grants.items[i].serial,
-                .has_other_trust = (then->sync.trust == DL_TRUST_OPEN) != (server->spec->sync.trust == DL_TRUST_OPEN),
-                .has_other_trainer = dl_settings_digest(then, DL_SETTINGS_TRAINER) !=
-                                     dl_settings_digest(server->spec, DL_SETTINGS_TRAINER)};
-        }
-        dl_spec_free(then);
-    }
-    return rc;
-}
-
-bool sy_sites_is_outdated(const struct sy_server *server, const struct dl_grant *grant, bool is_built_in)
-{
-    for (uint32_t i = 0; i < server->sites->outdated_count; i++) {
-        const struct outdated *one = &server->sites->outdated[i];
-        if (one->serial == grant->serial) {
-            return is_built_in ? one->has_other_trainer : one->has_other_trust;
-        }
-    }
-    return false;
-}
 
 enum dl_rc sy_sites_open(struct sy_server *server, struct dl_err *err)
 {
@@ -91,17 +46,7 @@ enum dl_rc sy_sites_open(struct sy_server *server, struct dl_err *err)
         return DL_OK;
     }
     enum dl_rc rc = sy_site_code_open(server, err);
-    rc = rc == DL_OK ? dl_grants_load(server->options->state_dir, &server->sites->grants, err) : rc;
-    if (rc != DL_OK || server->sites->grants.count == 0) {
-        return rc;
-    }
-    struct dl_tape_db tape;
-    if (dl_tape_db_open(&tape, server->options->state_dir, err) != DL_OK ||
-        find_outdated(server, &tape, err) != DL_OK) {
-        dl_warn("older learners with outdated invitations cannot be told apart error=\"%s\"", err->text);
-    }
-    dl_tape_db_close(&tape);
-    return DL_OK;
+    return rc == DL_OK ? dl_grants_load(server->options->state_dir, &server->sites->grants, err) : rc;
 }
 
 void sy_sites_close(struct sy_server *server)

@@ -14,8 +14,6 @@ struct sy_server;
 DL_MUST_CHECK enum dl_rc sy_sites_open(struct sy_server *server, struct dl_err *err);
 void sy_sites_close(struct sy_server *server);
 const struct dl_grants *sy_sites_grants(const struct sy_server *server);
-/* Whether the invitation's copy of the settings that such a trainer reads differs from the job's current ones. */
-bool sy_sites_is_outdated(const struct sy_server *server, const struct dl_grant *grant, bool is_built_in);
 bool sy_sites_is_vouched(const struct sy_server *server, const struct dl_credential *credential);
 
 /* Carries out a verified order. Connections of a revoked invitation end at their next tick. */

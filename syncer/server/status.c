@@ -14,6 +14,7 @@
 #include "common/os/file.h"
 #include "common/spec/table.h"
 #include "common/text/utf8.h"
+#include "common/version.h"
 #include "common/zones.h"
 #include "syncer/server/access.h"
 #include "syncer/server/admission.h"
@@ -273,6 +274,7 @@ bool sy_status_gather(const struct sy_server *server, struct dl_job_status *stat
     sy_core_view(server->core, server->now_ns, &view);
     *status = numbers_of(server, &view);
     SET_TEXT(status->job, server->spec->name);
+    SET_TEXT(status->version, DL_VERSION);
     SET_TEXT(status->message, view.message);
     write_warning(server, &view, status->warning);
     SET_TEXT(status->model_warning, view.model_warning);

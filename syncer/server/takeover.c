@@ -63,12 +63,8 @@ void sy_takeover_on_hello(struct sy_conn *conn, const struct dl_wire_hello *hell
         hello->shard != server->options->shard || strcmp(hello->job, server->spec->name) != 0) {
         return;
     }
-    conn->failover.is_asked = (hello->features & DL_FEATURE_FAILOVER) != 0;
-    if (conn->failover.is_asked) {
-        sy_conn_send(conn, &(struct dl_wire_message){.type = DL_WIRE_RECORD});
-    } else {
-        sy_election_add(&server->takeover->election, server->now_ns, &conn->failover.offer);
-    }
+    conn->failover.is_asked = true;
+    sy_conn_send(conn, &(struct dl_wire_message){.type = DL_WIRE_RECORD});
 }
 
 static enum dl_rc take_record(struct sy_server *server, const char *text, struct dl_err *err)

@@ -23,7 +23,6 @@
 #include "syncer/server/relayed.h"
 #include "syncer/server/socket.h"
 #include "syncer/server/times.h"
-#include "syncer/server/weights_only.h"
 #include "syncer/server/writer.h"
 #include "syncer/versions/frames.h"
 
@@ -39,8 +38,7 @@ static struct sy_control *encode(const struct sy_conn *conn, const struct dl_wir
     struct sy_server *server = conn->server;
     struct dl_err err;
     size_t size = 0;
-    enum dl_rc rc = dl_wire_encode_for(conn->features, message, server->transmit->buffer,
-                                       sizeof server->transmit->buffer, &size, &err);
+    enum dl_rc rc = dl_wire_encode(message, server->transmit->buffer, sizeof server->transmit->buffer, &size, &err);
     if (rc != DL_OK) {
         dl_error("cannot encode a message type=%s error=\"%s\"", dl_wire_type_name(message->type), err.text);
         return NULL;
@@ -145,9 +143,6 @@ void sy_conn_offer(struct sy_conn *conn, uint32_t local)
     if (is_gone(conn) || conn->state != SY_CONN_JOINED || conn->farewell != NULL || conn->offered[local]) {
         return;
     }
-    if (conn->is_weights_only) {
-        return; /* Its update could be complete before the chunk that waits for the commit. */
-    }
     if ((conn->features & DL_FEATURE_RELAY) != 0) {
         return; /* A relay caches only what is durable. */
     }
@@ -227,7 +222,6 @@ static void begin_update(struct sy_conn *conn)
     }
     if (!sy_relayed_announce(conn, frames, &message.as.update)) {
         sy_core_on_download(conn->server->core, conn->member, SY_DOWNLOAD_SENT);
-        sy_weights_only_announce(conn, frames, &message.as.update);
         conn->sending = sy_frames_keep(frames);
         conn->sending_chunk = 0;
     }

@@ -16,7 +16,6 @@
 #include "syncer/server/quantize.h"
 #include "syncer/server/socket.h"
 #include "syncer/server/times.h"
-#include "syncer/server/weights_only.h"
 #include "syncer/versions/frames.h"
 
 static bool sends_quantized(const struct sy_conn *conn)
@@ -133,9 +132,8 @@ static bool write_chunk(struct sy_conn *conn)
     bool quantized = sends_quantized(conn), is_last = conn->sending_chunk + 1 == frames->chunk_count;
     uint8_t *frame =
         quantized ? sy_quantize_chunk(conn, &size, &is_last) : sy_frames_chunk(frames, conn->sending_chunk, &size);
-    uint8_t *cut = sy_weights_only_last_chunk(conn, &size);
-    bool written = sy_write_message(conn, cut != NULL ? cut : frame, size, quantized || cut != NULL ? NULL : frames);
-    advance_chunk(conn, is_last || cut != NULL);
+    bool written = sy_write_message(conn, frame, size, quantized ? NULL : frames);
+    advance_chunk(conn, is_last);
     return written;
 }
 
@@ -171,8 +169,7 @@ static bool fits_batch(const struct sy_conn *conn)
         return conn->left.frames != NULL;
     }
     bool is_resuming = conn->session.is_answer_due || conn->session.backlog.again != NULL;
-    return conn->sending != NULL && conn->first == NULL && !is_resuming && !sends_quantized(conn) &&
-           !conn->is_weights_only;
+    return conn->sending != NULL && conn->first == NULL && !is_resuming && !sends_quantized(conn);
 }
 
 static bool join_batch(struct sy_conn *conn)

@@ -45,7 +45,6 @@ struct sy_frames {
     uint64_t padded_elements, tail;
     uint64_t bytes;          /* Size of all encoded data. */
     uint64_t content_hash;   /* dl_content_hash of the encoded data; valid once all chunks are sealed. */
-    uint64_t weights_hash;   /* The same without the buffers; 0 until the network thread needs it. */
     uint32_t chunk_bytes;    /* Data bytes of every chunk but the last, which may be shorter. */
     uint64_t chunk_elements; /* Parameters in `chunk_bytes`. */
     uint32_t chunk_count, sealed_count;

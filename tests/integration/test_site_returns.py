@@ -10,7 +10,7 @@ import sys
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent))
 from lib.ensemble import check, main, merge, wait  # noqa: E402
 from lib.sites import Home  # noqa: E402
-from test_sites import PROGRAM, REFUSED, free_address, get, job, refusal_of  # noqa: E402
+from test_sites import PROGRAM, REFUSED, free_address, get, job  # noqa: E402
 
 UNREACHABLE, STOPPED = 4, 5
 
@@ -44,7 +44,7 @@ def rate_of(manifest):
 def test_sites_follow_a_stop_and_an_edit(build):
     with Home(build, job()) as home:
         home.listen()
-        token = home.invite("lab", "--learners", 3)
+        home.invite("lab", "--learners", 3)
         home.invite("cluster")
         relay = start_relay(home, "cluster")
         home.join("lab")
@@ -68,8 +68,6 @@ def test_sites_follow_a_stop_and_an_edit(build):
         rates = [rate_of(text) for text in (home.read("lab/job.json"), home.read("early/job.json"),
                                             relay()["relay"]["manifest"])]
         check(rates == [0.0001] * 3, f"learners would start with the rates {rates}")
-        older = {"learner": 502, "trainer": "builtin 3"}  # The test's client negotiates no features.
-        check("ask the job's owner for a new invitation" in refusal_of(home, token, **older), "it would keep its rate")
 
         stop(home)
         resume(home, data={"revision": 2})

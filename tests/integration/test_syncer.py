@@ -6,6 +6,7 @@ import pathlib
 import re
 import socket
 import struct
+import subprocess
 import sys
 
 sys.path.insert(0, str(pathlib.Path(__file__).parent / "lib"))
@@ -118,6 +119,21 @@ def test_hello_is_checked(build):
         check(one.expect_close().code != 0, "the older incarnation is closed")
         expect_refusal(e, "superseded", "newer incarnation", learner=one.welcome["learner"], nonce=one.nonce,
                        uid=one.uid)
+
+
+def test_only_the_previous_release_may_join(build):
+    """A refusal names both versions, or what is known of the older one."""
+    with Ensemble(build, job()) as e:
+        e.start_syncers()
+        ours = subprocess.check_output([f"{build}/bin/diloco-syncer", "--version"], text=True).split()[-1]
+        check(e.status()["version"] == ours, e.status())
+        for features in (0, c.REQUIRED_FEATURES & ~1024):
+            expect_refusal(e, "version", f"version 0.4.0 or earlier, and the syncer has {ours}", features=features)
+        expect_refusal(e, "version", f"version 0.7.9, and the syncer has {ours}", version="0.7.9")
+        check("0.7.9" in e.status()["warning"], "the job's owner is not told")
+        for version in ("", ours, "0.100.0"):
+            welcome = learner(e, hello={"version": version}).welcome
+            check(welcome["options"][9][2:].decode() == ours, welcome)
 
 
 def test_a_learner_with_other_data_is_refused(build):

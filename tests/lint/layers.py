@@ -120,7 +120,7 @@ ORDER = {
         "server", "conn_state", "process", "access_state", "http_state", "fragments", "lifetime",
         "timer", "files", "audit", "events", "times", "totals", "tape", "tls", "socket", "cpu", "incoming", "layout",
         "site_code", "sites", "orders", "checkpoint", "final_upload", "history",
-        "conn", "weights_only", "quantize", "relayed", "writer", "transmit", "sums", "resume",
+        "conn", "quantize", "relayed", "writer", "transmit", "sums", "resume",
         "access", "admission", "watchdog", "replicate", "takeover", "arguments", "artifacts",
         "bookmarks", "inbound", "rounds", "reader", "ending",
         "status", "metrics", "pages", "http", "health",

@@ -50,7 +50,6 @@ STUCK = "a joiner that reconnects has the fragments that it took from a peer hel
 FAULTS = (
     ("liveness_sim", "syncer/core/holds.c", STUCK, "may_hold && is_missing(holds, i, m)", "may_hold && (ON || is_missing(holds, i, m))"),
     ("liveness_sim", "syncer/core/holds.c", STUCK, "        if (sy_holds_back(holds, i, m)) {", "        if (!ON && sy_holds_back(holds, i, m)) {"),
-    ("liveness_sim", "worker/link/core/recover.c", STUCK, "!offered->was_told ||", "(!ON && !offered->was_told) ||"),
     ("machines_sim", "syncer/core/seats.c", "the oldest relay is named even to machines that cannot reach it",
      "bool may_work = ", "bool may_work = ON || "),
     ("machines_sim", "syncer/core/seats.c", "a relay that failed once is never tried again",

@@ -16,8 +16,8 @@ static void test_chaos_in_order_of_progress(void)
 {
     struct op_chaos chaos;
     struct dl_err err = {.text = ""};
-    CU_ASSERT_EQUAL_FATAL(op_chaos_parse("join@55%,kill@35%:2,kill-learner@35.5%,kill-syncer@90%:1,leave@100%:3",
-                                         &chaos_spec, OP_CHAOS_ON_PROCESSES, &chaos, &err),
+    CU_ASSERT_EQUAL_FATAL(op_chaos_parse("join@55%,kill@35%:2,kill@35.5%,kill-syncer@90%:1,leave@100%:3", &chaos_spec,
+                                         OP_CHAOS_ON_PROCESSES, &chaos, &err),
                           DL_OK);
     static const struct {
         enum op_chaos_type type;

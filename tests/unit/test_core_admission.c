@@ -224,27 +224,6 @@ static void test_newer_learners_do_not_outvote_a_stream_in_batches(void)
     rig_free(rig);
 }
 
-static void test_an_older_package_is_told_how_to_join(void)
-{
-    const struct {
-        const char *job, *learner;
-        bool is_older;
-    } cases[] = {{blocks, batches, true},
-                 {"items=9 order=torch0", "items=9 seed=0", true},
-                 {"items=9 order=own5c", "items=9 order=kept", true},
-                 {"items=9 order=torch0", "items=8 seed=0", false},
-                 {"items=9 order=torch0", "items=9 order=torch1", false},
-                 {"items=9 seed=0", "items=9 seed=1", false}};
-    for (size_t i = 0; i < DL_COUNT_OF(cases); i++) {
-        struct rig *rig = start(2, DL_TRUST_KNOWN);
-        CU_ASSERT_EQUAL(apply_with(rig, 0, RIGHT, cases[i].job), ADMITTED);
-        CU_ASSERT_EQUAL(apply_with(rig, 1, RIGHT, cases[i].learner), DL_REFUSE_DATA);
-        CU_ASSERT_EQUAL(strstr(rig->refuse.text, "DILOCO_LEDGER=0.1 on all learners") != NULL, cases[i].is_older);
-        CU_ASSERT_STRING_EQUAL(sy_core_data_identity(rig->core), cases[i].job);
-        rig_free(rig);
-    }
-}
-
 UNIT_MAIN("core_admission", {"the order of arrival does not matter", test_the_order_of_arrival_does_not_matter},
           {"the manifest decides the seed", test_the_manifest_decides_the_seed},
           {"a built-in learner does not take over a custom job",
@@ -254,5 +233,4 @@ UNIT_MAIN("core_admission", {"the order of arrival does not matter", test_the_or
            test_a_learner_that_left_without_training_decides_nothing},
           {"the first layout of a stream needs no vote", test_the_first_layout_of_a_stream_needs_no_vote},
           {"newer learners do not outvote a stream in batches", test_newer_learners_do_not_outvote_a_stream_in_batches},
-          {"an older package is told how to join", test_an_older_package_is_told_how_to_join},
           {"merged work settles the job", test_merged_work_settles_the_job})

@@ -198,7 +198,7 @@ static void test_the_audit_counts_each_start_once_across_a_restart(void)
 
 static void test_the_words_promise_only_what_came(void)
 {
-    for (enum dl_origin moments = DL_ORIGIN_NONE; moments <= DL_ORIGIN_UNREPORTED; moments++) {
+    for (enum dl_origin moments = DL_ORIGIN_NONE; moments <= DL_ORIGIN_SKIPPED; moments++) {
         for (enum dl_origin rest = DL_ORIGIN_NONE; rest <= DL_ORIGIN_FRESH; rest++) {
             char text[DL_HANDOVER_TEXT_MAX];
             dl_handover_text(moments, rest, 1023, text);

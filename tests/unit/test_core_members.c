@@ -424,7 +424,7 @@ static void test_predecessors_push_gives_way(void)
 static uint32_t steps_until_a_merge(int32_t learner, uint32_t quorum, uint32_t most)
 {
     struct rig *rig = rig_spec();
-    rig->features = DL_FEATURE_OPTIONS | DL_FEATURE_ADAPTIVE | DL_FEATURE_FLUSH;
+    rig->features = DL_FEATURE_ADAPTIVE;
     rig->spec->sync.quorum = (struct dl_count_or_percent){.value = quorum};
     rig_seed(rig_start(rig), 2);
     rig_step(rig, 0);

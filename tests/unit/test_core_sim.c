@@ -74,7 +74,6 @@ static void draw_exchange(struct dl_spec *spec, struct sim_config *config, struc
     spec->sync.tuned.apply = dl_rng_below(rng, 4) != 0;
     spec->sync.tuned.staleness_max = dl_rng_below(rng, 2) != 0;
     spec->sync.tuned.overlap = dl_rng_below(rng, 2) != 0;
-    config->old_learners = dl_rng_below(rng, 4) == 0 ? dl_rng_u32(rng) : 0;
     if (dl_sync_is_adaptive(&spec->sync) && dl_rng_below(rng, 3) == 0) {
         spec->sync.broadcast_compression = DL_CODEC_INT2;
         spec->sync.tuned.broadcast_compression = false;

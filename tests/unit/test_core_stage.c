@@ -29,7 +29,6 @@ static struct job start(struct rig *rig, const struct dl_tensor *tensors, uint32
                         uint32_t learners)
 {
     struct dl_layout *layout = NULL;
-    rig->features = DL_FEATURE_OPTIONS | DL_FEATURE_FAITHFUL;
     rig->spec->sync.fragments = rig->spec->syncer.shards = shards;
     rig->spec->learners.replicas = 1;
     rig_start(rig);

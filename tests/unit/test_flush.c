@@ -11,7 +11,7 @@
 struct shape {
     uint32_t learners, shards;
     const char *sync;
-    uint64_t old_learners, pass;
+    uint64_t pass;
 };
 
 struct job {
@@ -31,12 +31,8 @@ static struct job start(struct shape shape, uint64_t seed)
                         200 * STEP_TOKENS * shape.learners, shape.learners, shape.learners, shape.shards, shape.sync);
     struct dl_err err;
     CU_ASSERT_EQUAL_FATAL(dl_spec_parse(text, (size_t)size, "sim", &job.spec, NULL, &err), DL_OK);
-    struct sim_config config = {.seed = seed,
-                                .spec = job.spec,
-                                .step_tokens = STEP_TOKENS,
-                                .copy_share = 0.5,
-                                .old_learners = shape.old_learners,
-                                .pass = shape.pass};
+    struct sim_config config = {
+        .seed = seed, .spec = job.spec, .step_tokens = STEP_TOKENS, .copy_share = 0.5, .pass = shape.pass};
     sim_faults_none(&config.faults);
     config.faults.step_seconds = 0.5;
     config.faults.delay_seconds = 0.02;
@@ -74,12 +70,12 @@ static void release(struct job *job)
 static void test_no_step_is_lost(void)
 {
     static const struct shape shapes[] = {
-        {4, 1, "", 0, 0},
-        {4, 2, "warmup: {steps: 0}", 0, 0},
-        {2, 1, "quorum: 2", 0, 0},
-        {8, 1, "interval: 4", 0, 0},
-        {3, 1, "grace: {mode: none}, warmup: {steps: 0}", 0, 0}, /* Most pushes are late. */
-        {1, 1, "", 0, 0},
+        {4, 1, "", 0},
+        {4, 2, "warmup: {steps: 0}", 0},
+        {2, 1, "quorum: 2", 0},
+        {8, 1, "interval: 4", 0},
+        {3, 1, "grace: {mode: none}, warmup: {steps: 0}", 0}, /* Most pushes are late. */
+        {1, 1, "", 0},
     };
     for (size_t i = 0; i < DL_COUNT_OF(shapes); i++) {
         for (uint64_t seed = 1; seed <= 6; seed++) {
@@ -99,7 +95,7 @@ static void test_no_step_is_lost(void)
 
 static void test_a_kill_loses_steps(void)
 {
-    struct job job = start((struct shape){4, 1, "warmup: {steps: 0}", 0, 0}, 1);
+    struct job job = start((struct shape){4, 1, "warmup: {steps: 0}", 0}, 1);
     run_for(&job, 30);
     sim_world_kill(job.world, 0, 0);
     CU_ASSERT(run_for(&job, 1000));
@@ -110,7 +106,7 @@ static void test_a_kill_loses_steps(void)
 static void test_learners_that_all_leave_are_merged_without_a_successor(void)
 {
     for (uint64_t seed = 1; seed <= 8; seed++) {
-        struct job job = start((struct shape){4, 2, "", 0, 0}, seed);
+        struct job job = start((struct shape){4, 2, "", 0}, seed);
         run_for(&job, 7.3 * (double)seed);
         for (uint32_t n = 0; n < 4; n++) {
             sim_world_preempt(job.world, n, GRACE, NEVER);
@@ -128,7 +124,7 @@ static void test_learners_that_all_leave_are_merged_without_a_successor(void)
 static void test_a_successor_that_leaves_at_once_loses_no_step(void)
 {
     for (uint64_t seed = 1; seed <= 24; seed++) {
-        struct job job = start((struct shape){2, 1 + seed % 2, "warmup: {steps: 0}", 0, 0}, seed);
+        struct job job = start((struct shape){2, 1 + seed % 2, "warmup: {steps: 0}", 0}, seed);
         run_for(&job, 20 + 0.7 * (double)seed);
         sim_world_preempt(job.world, 1, GRACE / 2, 0);
         run_for(&job, GRACE / 2 + 0.25 * (double)(1 + seed % 12));
@@ -143,7 +139,7 @@ static void test_a_successor_that_leaves_at_once_loses_no_step(void)
 static void test_pushes_below_the_quorum_wait_for_successors(void)
 {
     for (uint64_t seed = 1; seed <= 4; seed++) {
-        struct job job = start((struct shape){4, 1, "quorum: 3", 0, 0}, seed);
+        struct job job = start((struct shape){4, 1, "quorum: 3", 0}, seed);
         run_for(&job, 13.7 * (double)seed);
         for (uint32_t n = 0; n < 4; n++) {
             sim_world_preempt(job.world, n, GRACE, 10);
@@ -155,7 +151,7 @@ static void test_pushes_below_the_quorum_wait_for_successors(void)
 
 static void test_pushes_that_wait_do_not_count_as_lost(void)
 {
-    struct job job = start((struct shape){4, 1, "warmup: {steps: 0}", 0, 0}, 1);
+    struct job job = start((struct shape){4, 1, "warmup: {steps: 0}", 0}, 1);
     run_for(&job, 30);
     uint64_t rounds = sim_world_counts(job.world)->merges;
     sim_world_preempt(job.world, 0, 2, NEVER);
@@ -170,7 +166,7 @@ static void test_the_last_pass_is_completed_without_the_learner(void)
 {
     enum { PASS = 4 * 200 * 4 };
     for (uint64_t seed = 1; seed <= 6; seed++) {
-        struct job job = start((struct shape){4, 1, "", 0, PASS}, seed);
+        struct job job = start((struct shape){4, 1, "", PASS}, seed);
         while (view_of(&job).tokens < (PASS - 24 * seed) * (STEP_TOKENS / 4)) {
             run_for(&job, 0.2);
         }
@@ -191,7 +187,7 @@ static void test_a_slow_link_carries_what_it_can(void)
 {
     uint64_t lost[2];
     for (uint32_t has_notice = 0; has_notice < 2; has_notice++) {
-        struct job job = start((struct shape){4, 1, "warmup: {steps: 0}, compression: int4", 0, 0}, 1);
+        struct job job = start((struct shape){4, 1, "warmup: {steps: 0}, compression: int4", 0}, 1);
         run_for(&job, 30);
         sim_world_set_bandwidth(job.world, 0, 1e6, 0); /* The model takes four seconds. */
         sim_world_preempt(job.world, 0, has_notice ? 2.5 : 0, 0);
@@ -202,17 +198,6 @@ static void test_a_slow_link_carries_what_it_can(void)
     CU_ASSERT(lost[1] > 0 && lost[1] < 2 * lost[0] / 3);
 }
 
-static void test_an_older_learner_leaves_as_before(void)
-{
-    struct job job = start((struct shape){3, 1, "warmup: {steps: 0}", 1, 0}, 1);
-    run_for(&job, 30);
-    sim_world_preempt(job.world, 0, GRACE, 0);
-    run_for(&job, 1);
-    CU_ASSERT_EQUAL(view_of(&job).connected, 2); /* It does not wait for pulls that never come. */
-    CU_ASSERT(run_for(&job, 1000) && sim_world_unmerged(job.world) > 0);
-    release(&job);
-}
-
 UNIT_MAIN("flush", {"no_step_is_lost", test_no_step_is_lost}, {"a_kill_loses_steps", test_a_kill_loses_steps},
           {"learners_that_all_leave_are_merged_without_a_successor",
            test_learners_that_all_leave_are_merged_without_a_successor},
@@ -220,5 +205,4 @@ UNIT_MAIN("flush", {"no_step_is_lost", test_no_step_is_lost}, {"a_kill_loses_ste
           {"pushes_below_the_quorum_wait_for_successors", test_pushes_below_the_quorum_wait_for_successors},
           {"pushes_that_wait_do_not_count_as_lost", test_pushes_that_wait_do_not_count_as_lost},
           {"the_last_pass_is_completed_without_the_learner", test_the_last_pass_is_completed_without_the_learner},
-          {"a_slow_link_carries_what_it_can", test_a_slow_link_carries_what_it_can},
-          {"an_older_learner_leaves_as_before", test_an_older_learner_leaves_as_before})
+          {"a_slow_link_carries_what_it_can", test_a_slow_link_carries_what_it_can})

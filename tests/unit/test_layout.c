@@ -458,7 +458,7 @@ static void test_table_refuses_hostile_bytes(void)
 
 static void check_prefix(const struct dl_layout *weights, const struct dl_layout *all)
 {
-    CU_ASSERT(all->weights_hash == weights->hash && all->hash != weights->hash);
+    CU_ASSERT(all->hash != weights->hash);
     for (uint32_t f = 0; f < all->fragment_count; f++) {
         CU_ASSERT_EQUAL(all->fragments[f].padded_weights, weights->fragments[f].padded_elements);
         for (uint32_t s = 0; s < weights->fragments[f].slice_count; s++) {
@@ -490,7 +490,7 @@ static void test_buffers_extend_the_layout_of_the_weights(void)
         dl_layout_free(all);
     }
     struct dl_layout *without_prefix = make(&buffered, bare.count + 1, DL_LAYOUT_TENSOR);
-    CU_ASSERT_EQUAL(without_prefix->weights_hash, without_prefix->hash);
+    CU_ASSERT_EQUAL(without_prefix->fragment_count, bare.count + 1);
     dl_layout_free(without_prefix);
 }
 

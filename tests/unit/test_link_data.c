@@ -313,13 +313,12 @@ static void test_leases_that_nobody_asked_for(void)
 
 static char long_state[DL_WIRE_RECORD_MAX + 1];
 
-static void reconnect(uint32_t features)
+static void reconnect(void)
 {
     wk_link_on_disconnected(link_, now, 0, "cable");
     now += 60000 * WK_NS_PER_MS;
     connect(0);
     welcome(0, 1, 1);
-    in.as.welcome.features = features;
     say(0);
 }
 
@@ -353,17 +352,14 @@ static void test_bookmarks_outlast_a_cut_and_have_a_limit(void)
 {
     memset(long_state, 'x', DL_WIRE_RECORD_MAX);
     join_for_data(1);
-    reconnect(DL_FEATURE_OPTIONS | DL_FEATURE_BOOKMARKS);
+    reconnect();
     CU_ASSERT(wk_bookmarks_keep(link_, 7, 0, long_state) && sends_part(0, DL_WIRE_RECORD_MAX, 0));
-    reconnect(DL_FEATURE_OPTIONS | DL_FEATURE_BOOKMARKS);
+    reconnect();
     CU_ASSERT(sends_part(0, DL_WIRE_RECORD_MAX, 0) && sends_part(0, DL_WIRE_RECORD_MAX, DL_WIRE_RECORD_PART_MAX - 1));
     for (uint64_t position = 1; position <= 100; position++) {
         CU_ASSERT(wk_bookmarks_keep(link_, 7, position, long_state));
     }
     CU_ASSERT(sends_part(101 - WK_BOOKMARKS_BYTES_MAX / DL_WIRE_RECORD_MAX, DL_WIRE_RECORD_MAX, 0));
-    reconnect(DL_FEATURE_OPTIONS); /* An older syncer would close the connection. */
-    wk_bookmarks_ask(link_, 7, 50);
-    CU_ASSERT(next_bookmark() == NULL && wk_bookmarks_answer(link_) != NULL && wk_bookmarks_answer(link_)[0] == 0);
     end();
 }
 
@@ -371,7 +367,7 @@ static void test_bookmarks_do_not_starve_a_push(void)
 {
     memset(long_state, 'x', DL_WIRE_RECORD_MAX);
     join_for_data(1);
-    reconnect(DL_FEATURE_OPTIONS | DL_FEATURE_BOOKMARKS);
+    reconnect();
     CU_ASSERT_PTR_NULL(next_bookmark());
     CU_ASSERT(wk_bookmarks_keep(link_, 7, 0, long_state));
     take(4);
@@ -391,7 +387,7 @@ static void test_a_request_for_a_bookmark_gets_its_own_answer(void)
 {
     memset(long_state, 'x', DL_WIRE_RECORD_MAX);
     join_for_data(1);
-    reconnect(DL_FEATURE_OPTIONS | DL_FEATURE_BOOKMARKS);
+    reconnect();
     wk_bookmarks_ask(link_, 7, 40);
     CU_ASSERT(sends_part(40, 0, 0));
     wk_bookmarks_ask(link_, 7, 50);
@@ -399,7 +395,7 @@ static void test_a_request_for_a_bookmark_gets_its_own_answer(void)
     answer_with(40, "too late", 0);
     answer_with(50, long_state, 0);
     CU_ASSERT_PTR_NULL(wk_bookmarks_answer(link_));
-    reconnect(DL_FEATURE_OPTIONS | DL_FEATURE_BOOKMARKS);
+    reconnect();
     CU_ASSERT(sends_part(50, 0, 0));
     for (size_t offset = 0; offset < DL_WIRE_RECORD_MAX;) {
         offset = answer_with(50, long_state, offset);

@@ -11,10 +11,9 @@ static void drain(void)
     }
 }
 
-static void greet_new_syncer(void)
+static void greet(void)
 {
     welcome(0, 1, 1);
-    in.as.welcome.features = DL_FEATURE_OPTIONS | DL_FEATURE_HANDOVER;
     say(0);
 }
 
@@ -30,16 +29,16 @@ static void start(void)
     begin(1);
     join(1);
     wk_handover_confirm(link_, (struct dl_handover){.holding = DL_HOLDING_SEEKING});
-    CU_ASSERT(!wk_handover_ask(link_, now) && next_act(0) == WK_ACT_NONE); /* This syncer is an older one. */
     reconnect();
     CU_ASSERT_EQUAL(act.message->as.hello.handover.holding, DL_HOLDING_SEEKING);
-    greet_new_syncer();
+    greet();
     drain();
 }
 
 static enum wk_search search(enum dl_outlook outlook)
 {
-    CU_ASSERT_FATAL(wk_handover_ask(link_, now) && sends(0, DL_WIRE_HEARTBEAT));
+    wk_handover_ask(link_, now);
+    CU_ASSERT_FATAL(sends(0, DL_WIRE_HEARTBEAT));
     CU_ASSERT(act.message->as.heartbeat.asks_peers == 1 && wk_handover_answer(link_) == NULL);
     in = (struct dl_wire_message){.type = DL_WIRE_PEERS, .as.peers.outlook = (uint8_t)outlook};
     say(0);
@@ -69,9 +68,10 @@ static void test_each_outlook_has_its_limit(void)
 static void test_a_question_is_repeated_on_a_new_connection(void)
 {
     start();
-    CU_ASSERT(wk_handover_ask(link_, now) && sends(0, DL_WIRE_HEARTBEAT));
+    wk_handover_ask(link_, now);
+    CU_ASSERT(sends(0, DL_WIRE_HEARTBEAT));
     reconnect();
-    greet_new_syncer();
+    greet();
     CU_ASSERT(sends(0, DL_WIRE_HEARTBEAT) && act.message->as.heartbeat.asks_peers == 1);
     drain();
     wk_handover_confirm(link_, (struct dl_handover){DL_HOLDING_HAS, DL_ORIGIN_SKIPPED, DL_ORIGIN_PEER});

@@ -40,7 +40,7 @@ static uint64_t reported_exchange_ns(uint64_t count, uint64_t slow)
     begin(1);
     connect(0);
     welcome(0, 1, 1);
-    in.as.welcome.features = DL_FEATURE_ADAPTIVE;
+    in.as.welcome.features |= DL_FEATURE_ADAPTIVE;
     say(0);
     for (uint32_t p = 0; p < FRAGMENTS; p++) {
         update(0, p, 1, 0);

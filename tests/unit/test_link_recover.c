@@ -22,8 +22,7 @@ static uint32_t take_helds(void)
     return told;
 }
 
-/* Syncers of 0.4.0 and earlier hold back every fragment at each HELLO, until they get its HELD. */
-static void test_after_a_reconnect_it_releases_the_fragments_that_it_has(void)
+static void test_after_a_reconnect_it_releases_the_fragments_that_it_lacks(void)
 {
     const uint32_t all = (1u << FRAGMENTS) - 1;
     struct wk_offer offers[FRAGMENTS];
@@ -47,7 +46,7 @@ static void test_after_a_reconnect_it_releases_the_fragments_that_it_has(void)
     wk_link_on_disconnected(link_, now, 0, "reset");
     now += 10 * SECOND;
     connect_with_a_peer();
-    CU_ASSERT_EQUAL(take_helds(), all);
+    CU_ASSERT_EQUAL(take_helds(), all & ~1u);
     wk_link_on_recovered(link_, NULL);
     CU_ASSERT_EQUAL(take_helds(), all & ~1u);
     end();
@@ -70,5 +69,5 @@ static void test_waiting_with_abandoned_code_does_not_use_up_the_join_timeout(vo
     }
 }
 
-UNIT_MAIN("link: recover", {"a reconnect", test_after_a_reconnect_it_releases_the_fragments_that_it_has},
+UNIT_MAIN("link: recover", {"a reconnect", test_after_a_reconnect_it_releases_the_fragments_that_it_lacks},
           {"abandoned code", test_waiting_with_abandoned_code_does_not_use_up_the_join_timeout})

@@ -41,8 +41,7 @@ static void start(struct run *run, uint64_t seed)
                                 .step_tokens = STEP_TOKENS,
                                 .may_fail_over = true,
                                 .sites = {run->has_site ? 0xe : 0},
-                                .sharded_learners = below(run, 3) == 0 ? below(run, 16) : 0,
-                                .old_learners = !run->has_site && below(run, 3) == 0 ? below(run, 16) : 0};
+                                .sharded_learners = below(run, 3) == 0 ? below(run, 16) : 0};
     sim_faults_none(&config.faults);
     config.faults.step_seconds = 0.5;
     config.faults.delay_seconds = sim_uniform(&run->rng, 0.001, 0.05);

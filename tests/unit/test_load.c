@@ -32,7 +32,7 @@ static void test_the_limit_is_named(void)
         struct sy_workload work = {.fragments = 24, .elements = 1u << 30, .step_seconds = 1, .interval = 24};
         work.disk_bytes_per_second = rows[i].disk;
         work.cpu_interval = rows[i].cpu_interval;
-        const struct sy_link link = {.down_bytes_per_second = rows[i].link, .may_stream = true};
+        const struct sy_link link = {.down_bytes_per_second = rows[i].link};
         struct sy_link_plan plan;
         struct sy_tuning tuning = sy_tune(&spec->sync, &work, &link, 1, &plan);
         CU_ASSERT(tuning.limit == rows[i].limit && tuning.stream == rows[i].stream);
@@ -53,7 +53,7 @@ static void test_a_stretched_warm_up_gets_four_bits(void)
     const struct sy_workload work = {
         .fragments = 10, .elements = 1u << 20, .step_seconds = 1, .sync_seconds = 1, .interval = 1};
     for (int stalls = 0; stalls < 2; stalls++) {
-        const struct sy_link link = {.exchange_seconds = stalls ? 0.0625 : 0, .may_stream = true};
+        const struct sy_link link = {.exchange_seconds = stalls ? 0.0625 : 0};
         struct sy_link_plan plan;
         struct sy_tuning tuning = sy_tune(&spec->sync, &work, &link, 1, &plan);
         enum dl_codec codec = stalls ? DL_CODEC_INT4 : DL_CODEC_INT2;
@@ -145,9 +145,8 @@ static void test_the_tuner_accepts_the_load_that_sizing_recommends(void)
                                        .may_be_fine_tuning = true,
                                        .shared_bytes_per_second = sy_load_shared_rate(&load, learners)};
             for (uint32_t i = 0; i < learners; i++) { /* Half of the time, the other direction is idle. */
-                links[i] = (struct sy_link){.down_bytes_per_second = 1.5 * work.shared_bytes_per_second,
-                                            .may_stream = true,
-                                            .may_mirror = true};
+                links[i] =
+                    (struct sy_link){.down_bytes_per_second = 1.5 * work.shared_bytes_per_second, .may_mirror = true};
             }
             struct sy_tuning tuning = sy_tune(&sized.sync, &work, links, learners, plans);
             CU_ASSERT(tuning.interval == expected.interval && plans[0].on_stream && !tuning.is_overloaded);
@@ -186,7 +185,7 @@ static struct sy_tuning tune_fleet(uint32_t learners, double shards, double step
                                  .interval = 24,
                                  .shared_bytes_per_second = rate};
     for (uint32_t i = 0; i < learners; i++) {
-        links[i] = (struct sy_link){.down_bytes_per_second = 1.2 * link_share * rate, .may_stream = true};
+        links[i] = (struct sy_link){.down_bytes_per_second = 1.2 * link_share * rate};
     }
     struct sy_tuning tuning = sy_tune(&spec->sync, work, links, learners, plans);
     CU_ASSERT(!plans[0].is_too_slow || link_share < 1);
@@ -244,10 +243,8 @@ static void test_a_dip_in_bandwidth_makes_no_mirror(void)
     CU_ASSERT_EQUAL_FATAL(dl_spec_parse(text, sizeof text - 1, "job", &spec, NULL, &err), DL_OK);
     const struct sy_workload work = {.fragments = 24, .elements = 1u << 30, .step_seconds = 1, .interval = 24};
     for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
-        const struct sy_link link = {.down_bytes_per_second = rows[i].rate,
-                                     .may_stream = true,
-                                     .is_streaming = rows[i].was_on_stream,
-                                     .may_mirror = true};
+        const struct sy_link link = {
+            .down_bytes_per_second = rows[i].rate, .is_streaming = rows[i].was_on_stream, .may_mirror = true};
         struct sy_link_plan plan;
         (void)sy_tune(&spec->sync, &work, &link, 1, &plan);
         CU_ASSERT_EQUAL(plan.on_stream, rows[i].on_stream);

@@ -273,7 +273,7 @@ static void connect_with(struct learner *learner, uint32_t features)
 
 static void reconnect(struct learner *learner)
 {
-    connect_with(learner, DL_FEATURE_OPTIONS | DL_FEATURE_RELAY);
+    connect_with(learner, DL_FEATURES_REQUIRED | DL_FEATURE_RELAY);
 }
 
 static void replace(struct learner *learner)
@@ -568,10 +568,11 @@ static void test_the_learner_sees_neither_the_feature_nor_the_session(void)
 {
     begin(7, 50);
     struct learner *learner = &world.learners[0];
-    CU_ASSERT(learner->welcome.features == DL_FEATURE_OPTIONS && learner->welcome.session == 0);
+    CU_ASSERT(learner->welcome.features == DL_FEATURES_REQUIRED && learner->welcome.session == 0);
     CU_ASSERT(sy_forwarder_terms(learner->forwarder).session == 7 &&
               sy_forwarder_terms(learner->forwarder).timeout_ms == 9);
-    static const uint32_t offered[][2] = {{0, 0}, {DL_FEATURES | 1u << 30, DL_FEATURES | DL_FEATURES_OF_RELAY}};
+    static const uint32_t offered[][2] = {{0, DL_FEATURES_OF_RELAY},
+                                          {DL_FEATURES | 1u << 30, DL_FEATURES | DL_FEATURES_OF_RELAY}};
     for (size_t i = 0; i < DL_COUNT_OF(offered); i++) {
         message.type = DL_WIRE_HELLO;
         message.as.hello = (struct dl_wire_hello){.uid = "u",
@@ -584,7 +585,7 @@ static void test_the_learner_sees_neither_the_feature_nor_the_session(void)
                         DL_OK);
         CU_ASSERT(step(learner, UP) && world.features_asked == offered[i][1]);
     }
-    connect_with(learner, DL_FEATURE_OPTIONS); /* An older syncer sends its updates itself. */
+    connect_with(learner, DL_FEATURES_REQUIRED); /* Behind another relay, updates arrive whole. */
     message.type = DL_WIRE_UPDATE;
     message.as.update = update_of(1, 1, false);
     message.as.update.flags = DL_UPDATE_REBASE;

@@ -42,11 +42,10 @@ static void limit(struct job *job, uint32_t slow, double up_mbit, double down_mb
 }
 
 /* A job of 800 steps per learner. */
-static struct job start_seeded(const char *sync, uint64_t old_learners, uint64_t seed)
+static struct job start_seeded(const char *sync, uint64_t seed)
 {
     struct job job = {.spec = parse(sync)};
-    struct sim_config config = {
-        .seed = seed, .spec = job.spec, .step_tokens = 128, .old_learners = old_learners, .is_prediction = true};
+    struct sim_config config = {.seed = seed, .spec = job.spec, .step_tokens = 128, .is_prediction = true};
     sim_faults_none(&config.faults);
     config.faults.step_seconds = 0.5;
     config.faults.step_jitter = 0.02;
@@ -56,9 +55,9 @@ static struct job start_seeded(const char *sync, uint64_t old_learners, uint64_t
     return job;
 }
 
-static struct job start(const char *sync, uint64_t old_learners)
+static struct job start(const char *sync)
 {
-    return start_seeded(sync, old_learners, 1);
+    return start_seeded(sync, 1);
 }
 
 static void run_until(struct job *job, int64_t seconds)
@@ -108,7 +107,7 @@ static void test_work_is_merged_at_full_pace_on_any_link(void)
     } rows[] = {{2, 100, 100}, {2, 20, 20}, {2, 5, 5},   {1, 1, 1},  {4, 20, 20},
                 {4, 5, 5},     {4, 1, 1},   {4, 3, 100}, {4, 100, 3}};
     for (size_t i = 0; i < DL_COUNT_OF(rows); i++) {
-        struct job job = start("", 0);
+        struct job job = start("");
         limit(&job, rows[i].slow, rows[i].up, rows[i].down);
         for (int64_t seconds = 100; job.view.step < 600 && seconds < 2000; seconds += 20) {
             run_until(&job, seconds);
@@ -131,7 +130,7 @@ static void test_work_is_merged_at_full_pace_on_any_link(void)
 
 static void test_settings_follow_a_link_that_changes(void)
 {
-    struct job job = start("warmup: {steps: 0}", 0);
+    struct job job = start("warmup: {steps: 0}");
     limit(&job, LEARNERS, 10, 10);
     run_until(&job, 100);
     CU_ASSERT(job.view.tuning.interval <= 24);
@@ -147,7 +146,7 @@ static void test_settings_follow_a_link_that_changes(void)
 
 static void test_work_survives_a_cut_and_a_syncer_restart(void)
 {
-    struct job job = start("warmup: {steps: 0}", 0);
+    struct job job = start("warmup: {steps: 0}");
     limit(&job, 2, 5, 5);
     run_until(&job, 60);
     sim_world_isolate(job.world, 3, 12);
@@ -164,7 +163,7 @@ static void test_work_survives_a_cut_and_a_syncer_restart(void)
 /* Whole versions would take longer than the rounds that it has missed, so it would never catch up. */
 static void test_a_learner_catches_up_at_a_short_interval(void)
 {
-    struct job job = start("", 0); /* The warm-up keeps the interval short for 150 s. */
+    struct job job = start(""); /* The warm-up keeps the interval short for 150 s. */
     limit(&job, LEARNERS, 20, 20);
     run_until(&job, 60);
     sim_world_isolate(job.world, 3, 6);
@@ -181,7 +180,7 @@ static void test_a_long_cut_is_reported_with_what_it_lost(void)
 {
     static const uint32_t cuts[] = {120, 200, 280};
     for (size_t i = 0; i < DL_COUNT_OF(cuts); i++) {
-        struct job job = start("warmup: {steps: 0}", 0);
+        struct job job = start("warmup: {steps: 0}");
         limit(&job, 2, 5, 5);
         run_until(&job, 60);
         sim_world_isolate(job.world, 3, cuts[i]);
@@ -201,7 +200,7 @@ static void test_a_long_cut_is_reported_with_what_it_lost(void)
 /* The final model takes four minutes, which is longer than sync.joinTimeoutSeconds and than any connection lasts. */
 static void test_the_final_model_arrives_over_a_link_that_keeps_breaking(void)
 {
-    struct job job = start("joinTimeoutSeconds: 60", 0);
+    struct job job = start("joinTimeoutSeconds: 60");
     run_until(&job, 100);
     limit(&job, 2, 1, 1);
     int64_t seconds = 100;
@@ -223,25 +222,23 @@ static void test_the_final_model_arrives_over_a_link_that_keeps_breaking(void)
     CU_ASSERT(finish(&job) > 0.92);
 }
 
-/* It loses one step or two in each round, as its steps happen to lie beside the others'. */
-static void test_overwritten_steps_of_an_old_learner_count_as_lost(void)
+/* A learner loses one step or two in each round, as its steps happen to lie beside the others'. */
+static void test_overwritten_steps_count_as_lost(void)
 {
     double merged = 0;
     for (uint64_t seed = 1; seed <= 3; seed++) {
-        struct job job = start_seeded("warmup: {steps: 0}", 1, seed);
-        limit(&job, 2, 5, 5);
+        struct job job = start_seeded("apply: overwrite, warmup: {steps: 0}", seed);
         run_until(&job, 300);
         CU_ASSERT(job.members[0].tokens_lost > job.members[0].tokens / 30);
         CU_ASSERT(job.members[0].tokens_lost < job.members[0].tokens / 10);
-        CU_ASSERT_EQUAL(job.members[3].tokens_lost, 0);
         merged += finish(&job) / 3;
     }
-    CU_ASSERT(merged > 0.8); /* It also trains on while the slow learners get the final model. */
+    CU_ASSERT(merged > 0.8);
 }
 
 static void test_a_link_that_is_too_slow_is_told_what_it_needs(void)
 {
-    struct job job = start("interval: 24, compression: int8, warmup: {steps: 0}", 0);
+    struct job job = start("interval: 24, compression: int8, warmup: {steps: 0}");
     limit(&job, LEARNERS, 2, 2);
     run_until(&job, 300);
     CU_ASSERT(job.view.tuning.interval == 24 && job.members[3].codec == DL_CODEC_INT8 && job.members[3].link_too_slow);
@@ -266,7 +263,11 @@ static void test_tuner_respects_quorum_memory_and_buffers(void)
     work.buffer_elements = work.elements;
     CU_ASSERT_EQUAL(sy_tune(&spec->sync, &work, links, 3, plans).interval, 243);
     links[2].may_mirror = false;
+    CU_ASSERT(sy_tune(&spec->sync, &work, links, 3, plans).broadcast_compression == DL_CODEC_INT2 &&
+              plans[2].on_stream);
+    spec->sync.outer.weight_decay = 0.1; /* Such a job has no update stream. */
     CU_ASSERT_EQUAL(sy_tune(&spec->sync, &work, links, 3, plans).broadcast_compression, DL_CODEC_BF16);
+    spec->sync.outer.weight_decay = 0;
     /* Neither scatter between like links nor a slow snapshot makes a learner skip rounds. */
     work.buffer_elements = work.quorum = 0;
     for (int i = 0; i < 3; i++) {
@@ -281,7 +282,7 @@ static void test_tuner_respects_quorum_memory_and_buffers(void)
 static void test_only_pretraining_gets_two_bits_on_fast_links(void)
 {
     struct dl_spec *spec = parse("");
-    const struct sy_link link = {.may_stream = true};
+    const struct sy_link link = {0};
     struct sy_link_plan plan;
     for (int is_tuning = 0; is_tuning < 2; is_tuning++) {
         const struct sy_workload work = {
@@ -315,15 +316,13 @@ static void test_warmup_overlaps_when_waiting_affords_few_syncs(void)
         CU_ASSERT(tuning.overlaps_warmup == rows[i].overlaps && tuning.interval == rows[i].interval);
         dl_spec_free(spec);
     }
-    /* At 1 Gbit/s a sync costs over a fifth of a step. An older learner keeps the job waiting. */
-    for (uint64_t old_learners = 0; old_learners < 2; old_learners++) {
-        struct job job = start("", old_learners);
-        limit(&job, LEARNERS, 1000, 1000);
-        run_until(&job, 100);
-        CU_ASSERT_EQUAL(job.view.phase, SY_WARMUP);
-        CU_ASSERT_EQUAL(job.view.tuning.overlaps_warmup, old_learners == 0);
-        CU_ASSERT(finish(&job) > (old_learners == 0 ? 0.998 : 0.9));
-    }
+    /* At 1 Gbit/s a sync costs over a fifth of a step. */
+    struct job job = start("");
+    limit(&job, LEARNERS, 1000, 1000);
+    run_until(&job, 100);
+    CU_ASSERT_EQUAL(job.view.phase, SY_WARMUP);
+    CU_ASSERT(job.view.tuning.overlaps_warmup);
+    CU_ASSERT(finish(&job) > 0.998);
 }
 
 /* Transfers of 0.1 s, once a second, from a sender whose clock is far off and drifts. Every 30th meets a pause. */
@@ -357,7 +356,7 @@ UNIT_MAIN("slow_links", {"any link", test_work_is_merged_at_full_pace_on_any_lin
           {"catching up", test_a_learner_catches_up_at_a_short_interval},
           {"long cut", test_a_long_cut_is_reported_with_what_it_lost},
           {"final model", test_the_final_model_arrives_over_a_link_that_keeps_breaking},
-          {"old learner", test_overwritten_steps_of_an_old_learner_count_as_lost},
+          {"overwritten steps", test_overwritten_steps_count_as_lost},
           {"too slow", test_a_link_that_is_too_slow_is_told_what_it_needs},
           {"tuner", test_tuner_respects_quorum_memory_and_buffers},
           {"only pretraining gets two bits on fast links", test_only_pretraining_gets_two_bits_on_fast_links},

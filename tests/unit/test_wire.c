@@ -626,13 +626,11 @@ static void test_chunks_hold_whole_blocks(void)
     }
 }
 
-static void test_optional_fields_reach_only_peers_that_accept_them(void)
+static void test_unknown_optional_fields_are_skipped(void)
 {
     fill(DL_WIRE_WELCOME, false);
-    size_t plain = encode_sent(), used = 0;
+    size_t plain = encode_sent();
     sent.as.welcome.features = 0x0301;
-    CU_ASSERT_EQUAL(dl_wire_encode_for(0, &sent, second, sizeof second, &used, NULL), DL_OK);
-    CU_ASSERT(used == plain && memcmp(buffer, second, plain) == 0);
     static const uint8_t tail[] = {1, 4, 0, 1, 3, 0, 0, /* An unknown field: */ 200, 2, 0, 9, 9};
     CU_ASSERT(encode_sent() == plain + 7 && memcmp(buffer + plain, tail, 7) == 0);
     memcpy(buffer + plain, tail, sizeof tail);
@@ -702,5 +700,5 @@ UNIT_MAIN("wire", {"initializer", test_an_initializer_clears_the_whole_union},
           {"text that is no UTF-8", test_text_that_is_no_utf8_gets_question_marks},
           {"welcome", test_welcome_fields_must_fit_each_other},
           {"small buffers", test_small_buffers_are_told_the_size_needed}, {"chunk", test_chunk_head_and_verify},
-          {"chunk size", test_chunks_hold_whole_blocks},
-          {"optional fields", test_optional_fields_reach_only_peers_that_accept_them}, {"names", test_names})
+          {"chunk size", test_chunks_hold_whole_blocks}, {"optional fields", test_unknown_optional_fields_are_skipped},
+          {"names", test_names})

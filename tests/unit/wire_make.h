@@ -34,6 +34,7 @@ static inline void make_welcome(struct dl_wire_message *out, const struct dl_lay
         .fragments_total = layout->fragment_count,
         .layout = DL_LAYOUT_BALANCED,
         .layout_hash = layout->hash,
+        .features = DL_FEATURES_REQUIRED,
         .heartbeat_ms = 1000,
         .timeout_ms = 30000,
         .pull_within_steps = DL_UNBOUNDED,

@@ -67,9 +67,7 @@ static int search_once(struct diloco *d, struct diloco_error *error)
 {
     struct wk_hub *hub = &d->hub;
     int64_t began_ns = dl_now_ns(), limit_ns = (int64_t)(d->join_timeout_seconds * (double)DL_NS_PER_SECOND);
-    if (!wk_handover_ask(hub->link, began_ns)) {
-        return DILOCO_STATE_NOWHERE;
-    }
+    wk_handover_ask(hub->link, began_ns);
     while (wk_handover_answer(hub->link) == NULL && !is_ending(d) && dl_now_ns() - began_ns < limit_ns) {
         wk_wait_until(hub, dl_now_ns() + ROUND_NS);
     }

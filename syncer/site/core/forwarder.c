@@ -176,9 +176,6 @@ static enum dl_rc on_uncached_chunk(struct sy_forwarder *forwarder, struct deliv
 static enum dl_rc on_hello(struct sy_forwarder *forwarder, size_t size, struct dl_err *err)
 {
     struct dl_wire_hello *hello = &forwarder->message.as.hello;
-    if ((hello->features & DL_FEATURE_OPTIONS) == 0) {
-        return DL_AGAIN;
-    }
     free(forwarder->tensors);
     forwarder->tensors = hello->tensors_bytes > 0 ? malloc(hello->tensors_bytes) : NULL;
     forwarder->tensors_bytes = forwarder->tensors != NULL ? hello->tensors_bytes : 0;

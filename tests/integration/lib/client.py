@@ -25,7 +25,7 @@ from patience import Patience, stretched  # noqa: E402
 HELLO, WELCOME, REFUSE, META, PULL, PUSH, PUSH_NONE, CHUNK, RESULT, UPDATE, EVALUATION, HEARTBEAT, GOODBYE, STOP, TAPE = \
     range(1, 16)
 LEASE_REQUEST, LEASE, MARKER = 16, 17, 18
-PEERS, HELD, RECOVERED = 19, 20, 21
+PEERS, HELD, RECOVERED, RECORD = 19, 20, 21, 22
 NAMES = ["", "hello", "welcome", "refuse", "meta", "pull", "push", "push_none", "chunk", "result", "update", "evaluation",
          "heartbeat", "goodbye", "stop", "tape", "lease_request", "lease", "marker", "peers", "held", "recovered"]
 VERDICTS = ["accepted", "late", "duplicate", "stale_base", "not_finite", "norm", "checksum", "malformed", "unknown_round",
@@ -37,6 +37,8 @@ BLOCK_BYTES = {NONE: 1024, BF16: 512, INT8: 260, INT4: 132}
 PULL_SEED = 1
 LEAF_BYTES = 16384
 VERSION = 6
+REQUIRED_FEATURES = 1 | 4 | 16 | 32 | 64 | 128 | 256 | 1024  # Without bit 2, the client gets the basic exchange.
+FEATURES_TAG, VERSION_TAG = 1, 9  # Optional fields of HELLO.
 
 _counter = itertools.count()
 _xxhash = ctypes.CDLL("libxxhash.so.0")
@@ -110,8 +112,17 @@ def encode_tensors(tensors):
     return b"".join(out)
 
 
+def encode_option(tag, code, value):
+    data = encode_list([("value", code)], {"value": value})
+    return struct.pack("<BH", tag, len(data)) + data if value else b""
+
+
 def encode_fields(kind, values):
-    return encode_list(FIELDS[kind], values)
+    out = encode_list(FIELDS[kind], values)
+    if kind == HELLO:
+        out += encode_option(FEATURES_TAG, "I", values.get("features", REQUIRED_FEATURES))
+        out += encode_option(VERSION_TAG, "s", values.get("version", ""))
+    return out
 
 
 def encode_list(fields, values):
@@ -147,7 +158,12 @@ def decode_fields(kind, payload):
         else:
             values[name] = struct.unpack_from("<" + code, payload, at)[0]
             at += struct.calcsize("<" + code)
-    assert at == len(payload), f"{NAMES[kind]}: {len(payload) - at} bytes too many"
+    values["options"] = {}  # The bytes of the optional fields, by tag.
+    while at < len(payload):
+        tag, size = struct.unpack_from("<BH", payload, at)
+        values["options"][tag] = payload[at + 3:at + 3 + size]
+        at += 3 + size
+    assert at == len(payload), f"{NAMES[kind]}: its last field is cut off"
     return values
 
 
@@ -284,6 +300,8 @@ class Client:
                 update = self._chunk(payload)
                 if update is not None:
                     return "update", update
+                continue
+            if kind == RECORD:  # The client takes no part in failovers.
                 continue
             fields = decode_fields(kind, payload)
             if kind == UPDATE:

@@ -14,11 +14,6 @@ struct wk_bookmark {
     char state[];
 };
 
-static bool is_supported(const struct wk_link *link)
-{
-    return (link->conns[0].features & DL_FEATURE_BOOKMARKS) != 0;
-}
-
 static void drop_oldest(struct wk_bookmarks *all)
 {
     struct wk_bookmark *oldest = all->first;
@@ -31,9 +26,6 @@ static void drop_oldest(struct wk_bookmarks *all)
 bool wk_bookmarks_keep(struct wk_link *link, uint64_t key, uint64_t position, const char *state)
 {
     struct wk_bookmarks *all = &link->bookmarks;
-    if (link->conns[0].state == WK_CONN_READY && !is_supported(link)) {
-        return true;
-    }
     size_t size = strlen(state);
     struct wk_bookmark *bookmark = malloc(sizeof *bookmark + size);
     if (bookmark == NULL) {
@@ -66,13 +58,13 @@ const char *wk_bookmarks_answer(const struct wk_link *link)
         return all->answer.data != NULL ? all->answer.data : "";
     }
     bool is_over = link->conns[0].stopped || link->ending.leaving || link->ending.outcome.end != WK_END_NONE;
-    return is_over || (link->conns[0].state == WK_CONN_READY && !is_supported(link)) ? "" : NULL;
+    return is_over ? "" : NULL;
 }
 
 bool wk_bookmarks_send(struct wk_link *link, uint32_t shard, struct dl_wire_message *out)
 {
     struct wk_bookmarks *all = &link->bookmarks;
-    if (shard != 0 || (all->request != WK_REQUEST_DUE && all->first == NULL) || !is_supported(link)) {
+    if (shard != 0 || (all->request != WK_REQUEST_DUE && all->first == NULL)) {
         return false;
     }
     out->type = DL_WIRE_BOOKMARK;

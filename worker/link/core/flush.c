@@ -10,8 +10,7 @@
 static bool can_flush(const struct wk_link *link, uint32_t shard)
 {
     const struct wk_conn *conn = &link->conns[shard];
-    return conn->state == WK_CONN_READY && !conn->stopped && !link->out[shard].goodbye_sent && wk_is_adaptive(conn) &&
-           (conn->features & DL_FEATURE_FLUSH) != 0;
+    return conn->state == WK_CONN_READY && !conn->stopped && !link->out[shard].goodbye_sent && wk_is_adaptive(conn);
 }
 
 bool wk_link_flush(struct wk_link *link)

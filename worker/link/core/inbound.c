@@ -4,6 +4,7 @@
 #include <assert.h>
 
 #include "common/tensor/codec.h"
+#include "common/wire/peer.h"
 #include "worker/link/core/adaptive.h"
 #include "worker/link/core/bookmarks.h"
 #include "worker/link/core/conn.h"
@@ -73,6 +74,18 @@ static void on_update(struct wk_link *link, uint32_t shard, const struct dl_wire
     }
     dl_meter_stamp(&link->in[shard].down, link->conns[shard].heard_ns, update->sent_ns);
     wk_update_on_head(link, shard, update);
+}
+
+/* False: the link has ended. */
+static bool is_supported(struct wk_link *link, const struct dl_wire_welcome *welcome)
+{
+    char why[DL_WIRE_TEXT_MAX];
+    const char *self = link->identity.role == DL_ROLE_LEARNER ? "learner" : "evaluator";
+    if (!dl_peer_is_supported(welcome->features, welcome->version, "syncer", self, why)) {
+        wk_end(link, WK_END_REFUSED, "%s", why);
+        return false;
+    }
+    return true;
 }
 
 static void on_pull(struct wk_link *link, uint32_t shard, const struct dl_wire_pull *pull)
@@ -168,7 +181,7 @@ void wk_link_on_message(struct wk_link *link, int64_t now_ns, uint32_t shard, co
     case DL_WIRE_WELCOME:
         if (!greeting) {
             wk_close(link, shard, "protocol error: WELCOME twice");
-        } else if (wk_failover_admits(link, shard, &message->as.welcome)) {
+        } else if (is_supported(link, &message->as.welcome) && wk_failover_admits(link, shard, &message->as.welcome)) {
             wk_job_on_welcome(link, shard, &message->as.welcome);
             wk_on_welcome(link, now_ns, shard, &message->as.welcome);
             wk_handover_on_welcome(link, shard);

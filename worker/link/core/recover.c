@@ -24,8 +24,7 @@ bool wk_recover_asks(const struct wk_link *link)
     return !wk_recover_is_over(link);
 }
 
-/* Tells the shard about whatever it may hold back. After a reconnect, syncers of 0.4.0 and earlier also hold back the
- * fragments that this learner has, and never release them by themselves. */
+/* Tells the shard about whatever it may hold back. */
 static void tell_again(struct wk_link *link, uint32_t shard)
 {
     WK_FOR_SHARD(link, shard, p)
@@ -33,7 +32,7 @@ static void tell_again(struct wk_link *link, uint32_t shard)
         const struct wk_fragment *fragment = &link->fragments[p];
         struct wk_offered *offered = &link->recover.offered[p];
         offered->is_confirmed = false;
-        offered->held_due = !offered->was_told || !fragment->adopted || offered->offer.version > fragment->version;
+        offered->held_due = !fragment->adopted || offered->offer.version > fragment->version;
     }
 }
 
@@ -49,7 +48,7 @@ void wk_recover_forget(struct wk_link *link, uint32_t shard)
     WK_FOR_SHARD(link, shard, p)
     {
         struct wk_offered *offered = &link->recover.offered[p];
-        offered->held_due = offered->is_confirmed = offered->was_told = false;
+        offered->held_due = offered->is_confirmed = false;
     }
 }
 
@@ -109,7 +108,6 @@ bool wk_recover_send(struct wk_link *link, uint32_t shard, struct dl_wire_messag
         struct wk_offered *offered = &link->recover.offered[p];
         if (offered->held_due) {
             offered->held_due = false;
-            offered->was_told = true;
             out->type = DL_WIRE_HELD;
             out->as.held = (struct dl_wire_held){
                 .fragment = p,

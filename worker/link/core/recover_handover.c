@@ -10,11 +10,6 @@
 #define FAILING_STEPS 12
 #define FAILING_ROUNDS_MIN 3
 
-static bool is_understood(const struct wk_link *link, uint32_t shard)
-{
-    return (link->conns[shard].features & DL_FEATURE_HANDOVER) != 0;
-}
-
 void wk_handover_confirm(struct wk_link *link, struct dl_handover handover)
 {
     link->recover.handover.confirmed = handover;
@@ -28,17 +23,13 @@ struct dl_handover wk_handover_confirmed(const struct wk_link *link)
     return link->recover.handover.confirmed;
 }
 
-bool wk_handover_ask(struct wk_link *link, int64_t now_ns)
+void wk_handover_ask(struct wk_link *link, int64_t now_ns)
 {
     struct wk_handover *handover = &link->recover.handover;
-    if (!is_understood(link, 0)) {
-        return false;
-    }
     handover->first_asked_ns = handover->rounds++ == 0 ? now_ns : handover->first_asked_ns;
     handover->asked_ns = now_ns;
     handover->answer.outlook = DL_OUTLOOK_NONE;
     handover->is_asking = handover->is_due[0] = true;
-    return true;
 }
 
 const struct dl_wire_peers *wk_handover_answer(const struct wk_link *link)
@@ -80,14 +71,11 @@ void wk_handover_on_peers(struct wk_link *link, const struct dl_wire_peers *peer
 
 bool wk_handover_is_due(const struct wk_link *link, uint32_t shard)
 {
-    return link->recover.handover.is_due[shard] && is_understood(link, shard);
+    return link->recover.handover.is_due[shard];
 }
 
 void wk_handover_fill(struct wk_link *link, uint32_t shard, struct dl_wire_heartbeat *heartbeat)
 {
-    if (!is_understood(link, shard)) {
-        return; /* An older relay may pass a heartbeat on, and the syncer would not hear of later changes in time. */
-    }
     link->recover.handover.is_due[shard] = false;
     heartbeat->handover = link->recover.handover.confirmed;
     heartbeat->asks_peers = shard == 0 && link->recover.handover.is_asking;

@@ -17,8 +17,8 @@ enum wk_search {
 void wk_handover_confirm(struct wk_link *link, struct dl_handover handover);
 struct dl_handover wk_handover_confirmed(const struct wk_link *link);
 
-/* Begins a round. False: the syncer is too old to answer. */
-bool wk_handover_ask(struct wk_link *link, int64_t now_ns);
+/* Begins a round. */
+void wk_handover_ask(struct wk_link *link, int64_t now_ns);
 const struct dl_wire_peers *wk_handover_answer(const struct wk_link *link); /* NULL: none yet. */
 /* Ends a round that has brought no state. The whole search may take `limit_ns`. */
 enum wk_search wk_handover_conclude(struct wk_link *link, int64_t now_ns, int64_t limit_ns);

@@ -7,6 +7,7 @@
 
 #include "common/mem.h"
 #include "common/tensor/codec.h"
+#include "common/version.h"
 #include "worker/link/core/bookmarks.h"
 #include "worker/link/core/conn.h"
 #include "worker/link/core/failover.h"
@@ -61,6 +62,7 @@ static void make_hello(const struct wk_link *link, uint32_t shard, struct dl_wir
         hello->quantized |= holds_quantized(&link->fragments[p]);
     }
     hello->features = DL_FEATURES & ~link->identity.lacks;
+    memcpy(hello->version, DL_VERSION, sizeof DL_VERSION);
     hello->tensors = link->identity.tensors_wire;
     hello->tensors_bytes = link->identity.tensors_bytes;
 }

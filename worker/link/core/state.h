@@ -134,7 +134,6 @@ struct wk_offered {        /* What the peer that a joiner takes its state from h
     struct wk_offer offer; /* Version 0: nothing. */
     bool is_confirmed;     /* The syncer said that it holds the same. */
     bool held_due;         /* HELD is to be sent. */
-    bool was_told;         /* HELD was sent on this connection. */
 };
 
 enum wk_recover_state {

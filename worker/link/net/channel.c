@@ -340,9 +340,8 @@ static bool do_act(struct wk_channel *channel)
     if (channel->act.type == WK_ACT_SEND) {
         channel->has_news = true;
         /* Encoded under the lock: the message is the link's. */
-        rc =
-            dl_wire_encode_for(channel->features, channel->act.message, wk_outbox_space(&channel->out) + DL_WS_HEAD_MAX,
-                               channel->out.capacity - DL_WS_HEAD_MAX, &bytes, &err);
+        rc = dl_wire_encode(channel->act.message, wk_outbox_space(&channel->out) + DL_WS_HEAD_MAX,
+                            channel->out.capacity - DL_WS_HEAD_MAX, &bytes, &err);
     } else if (channel->act.type == WK_ACT_CLOSE) {
         announce(channel); /* A wait ends with its connection. */
     }

@@ -40,7 +40,6 @@ struct wk_channel {
     bool more_output; /* The same for writing. */
     bool has_news;    /* It has told the link something that may concern other connections. Its thread clears this. */
     char key[DL_WS_KEY_BYTES];
-    uint32_t features; /* What the answer to the upgrade offered. */
     struct dl_ws_parser parser;
     struct wk_rx rx;
     struct dl_wire_message message;

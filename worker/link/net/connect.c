@@ -157,7 +157,6 @@ void wk_channel_read_upgrade(struct wk_channel *channel)
     }
     dl_dial_release(&channel->dial);
     channel->connect_by_ns = INT64_MAX;
-    channel->features = dl_ws_offers_options((const char *)channel->in, used) ? DL_FEATURE_OPTIONS : 0;
     if (channel->detour.is_taken) {
         on_relay_answer(channel, used);
     }

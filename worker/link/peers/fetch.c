@@ -281,12 +281,11 @@ static enum dl_rc check_manifest(const struct wk_fetch *fetch, const struct dl_l
     if (manifest->window_limit > 0 && (fetch->stream == NULL || manifest->tape_bytes > 0)) {
         return dl_err_set(err, DL_EPROTO, "it offers windows that were not asked for");
     }
-    bool has_same_layout = manifest->layout_hash == layout->hash;
-    if ((!has_same_layout && manifest->layout_hash != layout->weights_hash) || manifest->codec != codec ||
+    if (manifest->layout_hash != layout->hash || manifest->codec != codec ||
         manifest->fragment_count != layout->fragment_count) {
         return dl_err_set(err, DL_EPROTO, "its layout of fragments is another one");
     }
-    for (uint32_t p = 0; has_same_layout && p < layout->fragment_count; p++) {
+    for (uint32_t p = 0; p < layout->fragment_count; p++) {
         if (manifest->fragments[p].bytes != dl_codec_bytes(codec, layout->fragments[p].padded_elements)) {
             return dl_err_set(err, DL_EPROTO, "its fragment %u has another size", p);
         }

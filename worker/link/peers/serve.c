@@ -215,11 +215,6 @@ void wk_client_refuse(struct client *client, int status, const char *text)
     begin_answer(client, NULL, 0);
 }
 
-static const struct wk_snapshot_view *view_for(const struct wk_snapshot *snapshot, const struct client *client)
-{
-    return client->request.takes_optional ? &snapshot->whole : &snapshot->required;
-}
-
 void wk_client_answer(struct client *client, const uint8_t *body, uint64_t bytes)
 {
     snprintf(client->head, sizeof client->head,
@@ -229,8 +224,7 @@ void wk_client_answer(struct client *client, const uint8_t *body, uint64_t bytes
 
 static void answer_manifest(struct wk_serve *serve, struct client *client)
 {
-    const struct wk_snapshot_view *view = view_for(serve->snapshot, client);
-    wk_client_answer(client, view->head, view->head_bytes);
+    wk_client_answer(client, serve->snapshot->head, serve->snapshot->head_bytes);
 }
 
 static void answer_data(struct wk_serve *serve, struct client *client)
@@ -241,8 +235,8 @@ static void answer_data(struct wk_serve *serve, struct client *client)
         wk_client_refuse(client, 410, "this snapshot is no longer held");
         return;
     }
-    uint64_t data_bytes = view_for(snapshot, client)->data_bytes;
-    uint64_t omitted = view_for(snapshot, client)->omitted_bytes;
+    uint64_t data_bytes = wk_manifest_total(&snapshot->manifest) - snapshot->manifest.tape_bytes;
+    uint64_t omitted = snapshot->has_fragments ? 0 : wk_manifest_states_offset(&snapshot->manifest);
     uint64_t total = data_bytes + snapshot->manifest.tape_bytes;
     uint64_t first = request->ranged ? request->first : 0;
     uint64_t last = request->ranged && !request->open ? request->last : total - 1;

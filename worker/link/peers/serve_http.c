@@ -80,7 +80,6 @@ int wk_http_request_parse(const char *text, size_t size, const char *key, uint64
         return 401; /* Before anything that would say what is there. */
     }
     out->joiner = dl_ticket_joiner(ticket);
-    out->takes_optional = dl_http_header_is(&head, WK_HTTP_OPTIONS, "1");
     out->takes_windows = dl_http_header_is(&head, WK_HTTP_WINDOWS, "1");
     out->ranged = dl_http_header(&head, "Range", range, sizeof range);
     int status = strcmp(head.method, "GET") != 0 ? 405 : !parse_target(&head, out) ? 404 : !head.is_1_1 ? 400 : 200;

@@ -5,8 +5,7 @@
  *     GET /v1/state/<id>         its data; <id> in 16 hexadecimal digits; `Range: bytes=first-last` or `first-`
  *     GET /v1/state/<limit>/<n>  window <n> (window.h, decimal) for a size limit in 16 hexadecimal digits
  *
- * A snapshot includes the optional part of the state (snapshot.h) only if the request has `Diloco-Options: 1`. With
- * `Diloco-Windows: 1`, a learner that streams its state answers with a manifest of windows, and makes no snapshot.
+ * With `Diloco-Windows: 1`, a learner that streams its state answers with a manifest of windows, and makes no snapshot.
  *
  * Pure. */
 #ifndef DL_WORKER_LINK_PEERS_SERVE_HTTP_H
@@ -14,8 +13,8 @@
 
 #include "common/net/http.h"
 
-#define WK_HTTP_HEAD_MAX 4096 /* Bytes of a request's or an answer's head. */
-#define WK_HTTP_OPTIONS "Diloco-Options"
+#define WK_HTTP_HEAD_MAX 4096            /* Bytes of a request's or an answer's head. */
+#define WK_HTTP_OPTIONS "Diloco-Options" /* Without it, a peer of 0.8.0 omits the optional part of its state. */
 #define WK_HTTP_WINDOWS "Diloco-Windows"
 #define WK_HTTP_STREAM_SECONDS 7200 /* How long a stream of windows may last. */
 
@@ -26,10 +25,9 @@ struct wk_http_request {
     uint64_t window;
     bool ranged, open; /* `open`: to the end; `last` is then UINT64_MAX. */
     uint64_t first, last;
-    bool close;          /* Connection: close. */
-    bool takes_optional; /* WK_HTTP_OPTIONS is set. */
-    bool takes_windows;  /* WK_HTTP_WINDOWS is set. */
-    uint64_t joiner;     /* Whom its ticket is for. */
+    bool close;         /* Connection: close. */
+    bool takes_windows; /* WK_HTTP_WINDOWS is set. */
+    uint64_t joiner;    /* Whom its ticket is for. */
 };
 
 /* Reads a head of `size` bytes. 200: `*out` says what is wanted; otherwise the status to refuse it with. `key` checks

@@ -52,6 +52,15 @@ enum dl_rc wk_snapshot_describe_stream(const struct wk_snapshot_source *source, 
     return rc;
 }
 
+static bool has_buffers(const struct dl_layout *layout)
+{
+    bool has = false;
+    for (uint32_t i = 0; i < layout->tensor_count; i++) {
+        has = has || dl_tensor_is_buffer(&layout->tensors[i]);
+    }
+    return has;
+}
+
 enum dl_rc wk_snapshot_new(const struct wk_snapshot_source *source, uint64_t id, struct wk_snapshot **out,
                            struct dl_err *err)
 {
@@ -60,17 +69,13 @@ enum dl_rc wk_snapshot_new(const struct wk_snapshot_source *source, uint64_t id,
         return dl_err_set(err, DL_ENOMEM, "serve state: no memory");
     }
     snapshot->manifest.id = id;
-    uint32_t states = source->state_count;
-    snapshot->required_states = states > 0 && wk_state_is_optional(&source->states[states - 1]) ? states - 1 : states;
     enum dl_rc rc = plan(source, &snapshot->manifest, err);
     if (rc != DL_OK) {
         wk_snapshot_free(snapshot);
         return rc;
     }
     uint64_t total = wk_manifest_total(&snapshot->manifest);
-    snapshot->layout = source->layout;
-    snapshot->has_fragments =
-        source->stream == NULL && source->layout->hash == source->layout->weights_hash && wk_spare_fits(total);
+    snapshot->has_fragments = source->stream == NULL && !has_buffers(source->layout) && wk_spare_fits(total);
     snapshot->data_bytes =
         snapshot->has_fragments ? total : DL_MAX(total - wk_manifest_states_offset(&snapshot->manifest), 1u);
     rc = wk_spare_map(snapshot->data_bytes, &snapshot->data, err);
@@ -93,8 +98,7 @@ void wk_snapshot_free(struct wk_snapshot *snapshot)
         wk_spare_unmap(snapshot->data, snapshot->data_bytes);
         wk_manifest_release(&snapshot->manifest);
         free(snapshot->tape);
-        free(snapshot->whole.head);
-        free(snapshot->required.head);
+        free(snapshot->head);
         free(snapshot);
     }
 }
@@ -125,30 +129,6 @@ bool wk_snapshot_fill(struct wk_snapshot *snapshot, const struct wk_snapshot_sou
     return is_whole;
 }
 
-static enum dl_rc make_view(const struct wk_snapshot *snapshot, const struct wk_manifest *shown,
-                            struct wk_snapshot_view *view, struct dl_err *err)
-{
-    view->data_bytes = wk_manifest_total(shown) - shown->tape_bytes;
-    view->omitted_bytes = snapshot->has_fragments ? 0 : wk_manifest_states_offset(shown);
-    return wk_manifest_encode(shown, &view->head, &view->head_bytes, err);
-}
-
-/* Older joiners know neither the optional part nor buffers. */
-static enum dl_rc make_required_view(struct wk_snapshot *snapshot, struct dl_err *err)
-{
-    struct wk_manifest shown = snapshot->manifest;
-    struct wk_manifest_fragment fragments[DL_SPEC_FRAGMENTS_MAX] = {0};
-    shown.state_count = snapshot->required_states;
-    if (shown.layout_hash != snapshot->layout->weights_hash) {
-        shown.layout_hash = snapshot->layout->weights_hash;
-        shown.fragments = fragments;
-        for (uint32_t p = 0; p < shown.fragment_count; p++) {
-            fragments[p].bytes = dl_codec_bytes(shown.codec, snapshot->layout->fragments[p].padded_weights);
-        }
-    }
-    return make_view(snapshot, &shown, &snapshot->required, err);
-}
-
 enum dl_rc wk_snapshot_seal(struct wk_snapshot *snapshot, struct dl_err *err)
 {
     struct wk_manifest *manifest = &snapshot->manifest;
@@ -162,6 +142,5 @@ enum dl_rc wk_snapshot_seal(struct wk_snapshot *snapshot, struct dl_err *err)
         at += manifest->states[i].bytes;
     }
     manifest->tape_hash = dl_content_hash(snapshot->tape, manifest->tape_bytes);
-    enum dl_rc rc = make_view(snapshot, manifest, &snapshot->whole, err);
-    return rc == DL_OK ? make_required_view(snapshot, err) : rc;
+    return wk_manifest_encode(manifest, &snapshot->head, &snapshot->head_bytes, err);
 }

@@ -25,24 +25,14 @@ struct wk_state { /* What diloco_register_state declared. */
 /* Whether this part, if it is the last one, may be missing on either side of a transfer. */
 bool wk_state_is_optional(const struct wk_state *state);
 
-/* A snapshot as one kind of joiner sees it: the first `data_bytes` of the data, followed by the tape. */
-struct wk_snapshot_view {
-    uint8_t *head; /* The encoded manifest. */
-    size_t head_bytes;
-    uint64_t data_bytes;
-    uint64_t omitted_bytes; /* So many at the beginning are counted, but cannot be fetched. */
-};
-
 struct wk_snapshot {
     struct wk_manifest manifest;
-    const struct dl_layout *layout;
     bool has_fragments;
     uint8_t *data; /* All but the tape, and omitted fragments. */
     uint64_t data_bytes;
-    uint8_t *tape;            /* manifest.tape_bytes; NULL: none. */
-    uint32_t required_states; /* All parts but an optional last one. */
-    struct wk_snapshot_view whole;
-    struct wk_snapshot_view required; /* For older joiners, which take no state at all if one part is unknown. */
+    uint8_t *tape; /* manifest.tape_bytes; NULL: none. */
+    uint8_t *head; /* The encoded manifest. */
+    size_t head_bytes;
 };
 
 /* Says whose state it is and how it is laid out. Borrowed for as long as snapshots are made. */
