@@ -188,12 +188,6 @@ enum dl_rc sy_artifacts_execute(struct sy_folder *folder, const struct sy_artifa
         rc = dl_err_set(err, DL_EGONE, "the syncer has restarted or restored its results");
     }
     rc = rc == DL_OK ? carry_out(folder, area, request, response, err) : rc;
-    if (rc == DL_EFULL && request->session == 0 && area == SY_AREA_RESULTS && folder->index.count < ENTRIES_MAX) {
-        struct sy_entry refusal = {0}; /* Pods of 0.4.0 send no reports. */
-        memcpy(refusal.name, request->name, sizeof refusal.name);
-        sy_artifact_printable(err->text, refusal.reason, sizeof refusal.reason);
-        sy_index_refuse(&folder->index, &refusal, request->now_ns);
-    }
     /* A full volume must not keep pods from reading. */
     bool only_reads =
         request->verb == SY_ARTIFACT_LIST || request->verb == SY_ARTIFACT_READ || request->verb == SY_ARTIFACT_INDEX;

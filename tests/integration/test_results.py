@@ -494,58 +494,6 @@ def test_the_results_and_logs_of_an_earlier_version_open_whole(build, commit):
             check("best-1" not in exported or "best-1 was already in the folder" in said, f"{name}: {said}")
 
 
-@for_each_release
-def test_a_pod_of_an_earlier_version_still_stores_files(build, commit):
-    with earlier(build, commit) as (runs, _), Pods(build) as job:
-        pod = runs.folder / "pod"  # It has the modules that its agent brought, and the files that it had stored.
-        variables = {**os.environ, **pod_environment(job)}
-
-        def run_uploader():
-            (pod / "logs/learner-0.log").write_text("output")
-            code = "import sys; sys.path.append(sys.argv[1]); from diloco_agent.uploader import main; main()"
-            subprocess.run([sys.executable, "-ISBc", code, pod, "learner-0.log"], env=variables, input=b"0",
-                           timeout=stretched(120), check=True)
-
-        run_uploader()
-        check(job.results() == tree(pod / "results") != {}, job.results())
-        job.restart_syncer((job.stored / ".index").unlink)  # As at an upgrade under this pod.
-        (pod / "results/eval.json").write_text("newer")
-        (pod / "results/best-1").rename(pod / "results/best-2")
-        run_uploader()
-        check(job.results() == tree(pod / "results") and not job.texts("replaced/*/*"), tree(job.stored))
-        job.run_pod("new", PREFIX + "assert (out / 'eval.json').read_text() == 'newer'")
-
-
-@for_each_release
-def test_a_pod_stores_files_on_a_syncer_of_an_earlier_version(build, commit):
-    """Such a syncer knows neither the newer requests nor the newer arguments."""
-    with Pods(build) as job, job.client() as client:
-        plain_call = client.call
-
-        def older_call(verb, name="", body=b"", **numbers):
-            if commit != "b0d51ec3":
-                return plain_call(verb.replace("commit", "newer"), name, body, **{**numbers, "batch": 0})
-            known = {key: numbers[key] for key in ("version", "upload", "offset", "size") if key in numbers}
-            return plain_call(verb if verb in ("list", "read", "write", "remove") else "newer", name, body, **known)
-
-        client.write("results/log", io.BytesIO(b"1"), 1)
-        client.write("results/old", io.BytesIO(b"1"), 1)
-        client.call, root = older_call, job.folder / "pod/results"
-        root.mkdir(parents=True)
-        pod = results_folder.Results(root.parent, client, "learner-0")
-        pod.fetch()
-        (root / "old").rename(root / "new")
-        for text in ("2", "3"):
-            with (root / "log").open("a") as file:
-                file.write(text)
-            pod.flush(results_plan.Urgency.ENDED)
-        check(pod.is_old_syncer == (commit == "b0d51ec3"), "it takes the syncer for another")
-        check(tree(job.stored) == {"results/log": b"123", "results/new": b"1"}, tree(job.stored))
-        job.restart_syncer(lambda: shutil.rmtree(job.stored))
-        pod.flush(results_plan.Urgency.ENDED)
-        check(job.results() == tree(root), "it does not store its files again")
-
-
 if __name__ == "__main__":
     main([test_the_old_copy_stays_until_its_successor_is_stored, test_a_local_export_has_exactly_the_current_results,
           test_a_file_that_is_saved_during_its_upload_stays_whole, test_pods_store_again_what_a_syncer_has_lost,
@@ -555,6 +503,4 @@ if __name__ == "__main__":
           test_a_rollback_sets_later_results_aside, test_a_model_fits_and_only_what_is_needed_travels,
           test_a_script_waits_for_large_results_only_if_it_asks,
           test_a_busy_syncer_does_not_use_up_a_downloads_patience,
-          test_the_results_and_logs_of_an_earlier_version_open_whole,
-          test_a_pod_of_an_earlier_version_still_stores_files,
-          test_a_pod_stores_files_on_a_syncer_of_an_earlier_version])
+          test_the_results_and_logs_of_an_earlier_version_open_whole])

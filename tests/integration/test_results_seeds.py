@@ -58,7 +58,7 @@ def test_planted_faults_are_found(build):
     observe, uploads, store_changes = Plan.observe, Plan.uploads, results_folder.Results._store_changes
 
     def delete_at_once(results, urgency):
-        results._store_snapshot({}, results.plan.gone(), results._new_batch(), urgency)
+        results._store_snapshot({}, results.plan.gone(), results_folder._new_batch(), urgency)
         store_changes(results, urgency)
 
     folder_faults = {

@@ -34,6 +34,10 @@ SNAPSHOT_TRIES = 8
 COPIED_BYTES = 64 << 20  # A snapshot copies its smallest files into so much memory, and keeps the others open.
 
 
+def _new_batch() -> int:
+    return 1 + secrets.randbits(62)
+
+
 class ChangedError(OSError):
     """The script has written to the file meanwhile, which the next pass sees."""
 
@@ -122,12 +126,11 @@ class Results:
         self._folder, self._client, self._has_failed = folder, client, has_failed
         self._session = self._serial = 0
         self._polled = self._scan_due = self._logs_due = -math.inf
-        self._batch = 0  # Names the syncer's folder of staged files. 0: it is older, and commits each file at once.
+        self._batch = _new_batch()  # Names the syncer's folder of staged files.
         self._staged: dict[tuple[int, str], tuple[Stamp, str]] = {}  # They outlast an interrupted pass.
         self._torn: set[str] = set()  # The files that were rewritten during their last upload.
         self._logged: set[str] = set()
         self._is_dirty = True
-        self.is_old_syncer = False  # It is of 0.4.0, and has no index.
         self.plan = Plan(f"{name}-{secrets.token_hex(4)}")
         with contextlib.suppress(OSError, ValueError, KeyError):
             known = json.loads((folder / "held.json").read_text())
@@ -180,35 +183,11 @@ class Results:
         for first in range(0, len(lines), LINES_MAX):
             self._client.call(verb, body=b"".join(lines[first:first + LINES_MAX]), session=session)
 
-    def _list_old_syncer(self) -> None:
-        """A file that such a syncer lacks may be lost or deleted. The pod stores again what it wrote itself."""
-        plan, listed = self.plan, self._client.list("results")
-        known, plan.entries = plan.entries, {}
-        for name, stored in listed.items():
-            entry = known.get((FILE, name))
-            plan.learn([entry if entry and entry.version == stored.version
-                        else self._old_entry(name, stored.size, stored.version)])
-        for (_, name), entry in known.items():
-            if name not in listed and entry.writer == plan.writer and name in plan.found:
-                plan.held.pop(name, None)
-        self.scan()
-
-    @staticmethod
-    def _old_entry(name: str, size: int, version: int) -> Entry:
-        return Entry(FILE, stored=time.time_ns(), size=size, version=version, name=name)
-
     def _refresh(self) -> None:
         """Read the changes of the index. A syncer in a new session first gets what this pod knows, since it may have
         lost its volume."""
         while True:
-            try:
-                head, *lines = self._client.call("index", session=self._session, offset=self._serial).splitlines()
-            except RefusedError as error:
-                self.is_old_syncer = str(error) == "unknown request"
-                if not self.is_old_syncer:
-                    raise
-                self._list_old_syncer()
-                break
+            head, *lines = self._client.call("index", session=self._session, offset=self._serial).splitlines()
             session, serial, is_whole = map(int, head.split())
             if session != self._session and self.plan.entries:
                 with contextlib.suppress(FileNotFoundError):
@@ -218,7 +197,7 @@ class Results:
                 continue
             self.plan.entries = {} if is_whole else self.plan.entries
             self.plan.learn(map(Entry.parse, lines))
-            self._session, self._serial, self.is_old_syncer = session, serial, False
+            self._session, self._serial = session, serial
             self._is_dirty |= bool(lines)
             break
         self._polled = time.monotonic()
@@ -277,7 +256,7 @@ class Results:
         for offset in range(numbers["keep"], max(stamp.size, numbers["keep"] + 1), CHUNK_BYTES):
             if time.monotonic() >= self._scan_due:
                 self.scan()
-                if time.monotonic() >= self._logs_due and numbers.get("batch") == self._batch != 0:
+                if time.monotonic() >= self._logs_due and numbers.get("batch") == self._batch:
                     self._store_logs(name)
             chunk = _read(file, offset, stamp.size)
             digest.update(chunk)
@@ -287,9 +266,10 @@ class Results:
             answer = self._client.call("write", name, chunk, upload=upload, offset=offset, size=stamp.size,
                                        session=self._session, writer=self.plan.writer,
                                        hash=digest.hexdigest() if is_last else "", **numbers)
-        number, _, line = answer.partition(b"\n")
-        return Entry.parse(line.rstrip(b"\n")) if line else self._old_entry(name, stamp.size, int(number))._replace(
-            hash=digest.hexdigest(), writer=self.plan.writer)
+        number, _, line = answer.partition(b"\n")  # A file has no entry until its batch is committed.
+        return Entry.parse(line.rstrip(b"\n")) if line else Entry(
+            FILE, stored=time.time_ns(), size=stamp.size, version=int(number), name=name, hash=digest.hexdigest(),
+            writer=self.plan.writer)
 
     def _compare(self, name: str, version: Version) -> tuple[Entry, Any, int] | None:
         """Return the file's line of a commit, and the hash and size of its stored start. None: it must wait."""
@@ -297,16 +277,16 @@ class Results:
         line = Entry(FILE, size=size, writer=plan.writer, reason=version.flaw, name=name,
                      written=int((plan.changes[name].stamp_since if name in plan.changes else now) * 1e9),
                      version=stored.version if stored and plan.has_seen(stored) else 0)
-        if stored and stored.size <= size and not self.is_old_syncer and (
+        if stored and stored.size <= size and (
                 start := _hash(version.file, stored.size)).hexdigest() == stored.hash:
             flaw = version.flaw if stored.reason or size > stored.size or size == 0 else ""
             return line._replace(version=stored.version, reason=flaw), start, stored.size
         if stored and version.flaw and not _is_database(name, version):
-            if version.flaw == CUT:  # The syncer sets it aside. An older one can only set the stored version aside.
-                line = line._replace(kind=REFUSED if self._batch else FILE, version=0)
-            elif not (self.is_old_syncer or plan.may_replace(stored, now, isinstance(version.file, io.BytesIO))):
+            if version.flaw == CUT:  # The syncer sets it aside.
+                line = line._replace(kind=REFUSED, version=0)
+            elif not plan.may_replace(stored, now, isinstance(version.file, io.BytesIO)):
                 return None
-            elif stored.reason != OPEN and not self.is_old_syncer:
+            elif stored.reason != OPEN:
                 line = line._replace(version=0)
         return line, hashlib.sha256(), 0
 
@@ -317,22 +297,15 @@ class Results:
             entry = self._transfer(line.name, version, digest, version=line.version,
                                    age=int(time.monotonic() * 1e9) - line.written, **numbers)
             text = entry.hash
-            self.plan.learn([] if self._batch else [entry])
         self._staged[key] = version.stamp, text
         return line._replace(hash=text)
 
-    def _new_batch(self) -> int:
-        return self._batch and 1 + secrets.randbits(62)
-
     def _commit(self, batch: int, lines: list[Entry]) -> None:
         self._staged = {key: one for key, one in self._staged.items() if key[0] != batch}
-        self._batch = self._new_batch() if batch == self._batch else self._batch
-        if batch and lines:
+        self._batch = _new_batch() if batch == self._batch else self._batch
+        if lines:
             self._client.call("commit", batch=batch, session=self._session, body=b"".join(
                 one._replace(written=max(0, int(time.monotonic() * 1e9) - one.written)).line() for one in lines))
-        for line in lines:
-            if not batch and line.kind == FILE.lower():
-                self._client.call("remove", line.name, version=line.version, held=line.stored, session=self._session)
 
     def _store_snapshot(self, versions: dict[str, Version], gone: list[str], batch: int, urgency: Urgency) -> None:
         """Upload the files, and commit them together with the deletions. Raises ChangedError to begin anew."""
@@ -348,14 +321,14 @@ class Results:
         removed = [entry for name in gone if (entry := plan.removable(name))]
         freed = [entry for one in removed if (entry := plan.entry(FILE, one.name))]
         lines, size, count = {}, -sum(one.size for one in freed), -len(freed)
-        for name in compared if batch else sorted(compared, key=lambda name: versions[name].stamp.modified):
+        for name in compared:
             (line, digest, keep), stored = compared[name], plan.entry(FILE, name)
             if plan.held.get(name) != held.get(name):  # This log has run ahead.
                 continue
             try:
                 lines[name] = self._stage(line, versions[name], digest, keep=keep, batch=batch, freed=max(0, -size),
                                           files=max(0, -count), added=max(0, size), more=max(0, count))
-                if batch and line.kind == FILE:
+                if line.kind == FILE:
                     size, count = size + line.size - (stored.size if stored else 0), count + (not stored)
             except ChangedError:
                 if name not in self._torn:
@@ -375,10 +348,9 @@ class Results:
         self._report(lacking)
         why = "it was deleted while another result could not be stored" if (
             lacking or (plan.refused.keys() & plan.changes.keys()) - lines.keys()) else ""
-        removed = [] if why and not batch else removed  # An older syncer cannot set them aside.
         self._commit(batch, [*(one._replace(kind=FILE.lower(), reason=why) for one in removed), *lines.values()])
         plan.learn(one._replace(kind=FILE.lower(), stored=one.stored + 1) for one in removed)
-        plan.held = {name: plan.held[name] for name in plan.held.keys() - (gone if batch or not why else ())}
+        plan.held = {name: plan.held[name] for name in plan.held.keys() - gone}
         self._refresh()
         self._torn -= lines.keys()
         self._is_dirty = True
@@ -397,7 +369,7 @@ class Results:
             grown = self._snapshot(lambda: list(filter(self.plan.has_grown, self.plan.changes.keys() - {uploading})),
                                    files)
             self._store_snapshot({name: one for name, one in grown.items() if (row := self._compare(name, one))
-                                  and row[2] > 0}, [], self._new_batch(), Urgency.NONE)
+                                  and row[2] > 0}, [], _new_batch(), Urgency.NONE)
 
     def _store_changes(self, urgency: Urgency) -> None:
         """What came before a large save does not wait for it."""
@@ -409,7 +381,7 @@ class Results:
 
         with contextlib.suppress(ChangedError), contextlib.ExitStack() as files:
             if earlier():
-                self._store_snapshot(self._snapshot(earlier, files), [], self._new_batch(), urgency)
+                self._store_snapshot(self._snapshot(earlier, files), [], _new_batch(), urgency)
             if urgency or plan.is_due(time.monotonic()):
                 versions = self._snapshot(lambda: plan.uploads(now, urgency), files)
                 self._store_snapshot(versions, plan.gone(), self._batch, urgency)
@@ -434,7 +406,7 @@ class Results:
             print(f"error diloco: {name!r} is not stored: {problems[name]}", file=sys.stderr, flush=True)
             self._logged.add(name)
         self._logged &= errors
-        if not self.is_old_syncer and (reports := self.plan.reports(problems)):
+        if reports := self.plan.reports(problems):
             self._send("report", reports, self._session)
             self._refresh()
 
@@ -452,13 +424,6 @@ class Results:
                     self._store_lost(name)
                 self._refresh()
             if plan.changes or plan.gone():
-                try:
-                    self._client.call("commit")
-                    self._batch = self._batch or 1 + secrets.randbits(62)
-                except RefusedError as error:
-                    if str(error) != "unknown request":
-                        raise
-                    self._batch = 0
                 self._store_changes(urgency)
             self._report()
         except FileNotFoundError:  # The syncer has a new session, or another pod was quicker.

@@ -59,10 +59,7 @@ class Lease:
         threading.Thread(target=self._renew, daemon=True).start()
 
     def _ask(self) -> None:
-        try:
-            self.is_held = self._client.call("lead", writer=self._writer, renewal=int(self.is_held)) == b"lead"
-        except RefusedError:  # A syncer of 0.4.0 has no lease.
-            self.is_held = True
+        self.is_held = self._client.call("lead", writer=self._writer, renewal=int(self.is_held)) == b"lead"
 
     def _renew(self) -> None:
         while True:
@@ -89,7 +86,6 @@ class Logs:
     def __init__(self, current: Path, client: Client) -> None:
         self._current, self._client = current, client
         self._stamp, self._stored_at = Stamp(0, 0, 0), -math.inf
-        self._report, self._report_version = b"", 0
 
     def _upload(self, path: Path, area: str) -> None:
         with path.open("rb") as file:
@@ -115,16 +111,6 @@ class Logs:
                 self._stored_at = time.monotonic()
                 self._upload(self._current, "logs")
                 self._stamp = stamp_of(info)
-
-    def report(self, refusals: dict[str, str]) -> None:
-        """Store the list of refused results on a syncer of 0.4.0, whose exports point to it."""
-        name = f"crashes/{self._current.stem}.not-stored.txt"
-        text = "".join(f"{path!r}: {why}\n" for path, why in sorted(refusals.items())).encode()[:LOG_BYTES]
-        if text and text != self._report:
-            self._report_version = self._client.write(name, io.BytesIO(text), len(text))
-        elif self._report and not text:
-            self._client.remove(name, self._report_version)
-        self._report = text
 
 
 class Pod:
@@ -197,10 +183,6 @@ class Pod:
             self._results.flush(Urgency.HANDOVER)
             self._lease.release()
 
-    def _report_to_old_syncer(self) -> None:
-        if self._results.is_old_syncer:
-            self._logs.report(self._results.plan.problems(time.monotonic()))
-
     def turn(self) -> float:
         """Do what is due, and return the seconds until the next turn."""
         began, used = time.monotonic(), time.process_time()
@@ -210,7 +192,6 @@ class Pod:
             if began >= self._due:
                 self._results.store()
                 self._logs.store(None)
-                self._report_to_old_syncer()
                 pause = min(max(SCAN_SECONDS, REST * (time.process_time() - used)), PAUSE_SECONDS_MAX)
                 self._due = time.monotonic() + pause
         except UnsupportedError as error:
@@ -235,7 +216,6 @@ class Pod:
         try:
             if is_reachable or results.plan.changes:
                 results.flush(Urgency.ENDED)
-                self._report_to_old_syncer()
         except OSError as error:
             print(f"error diloco: {len(results.plan.changes)} result files are not stored: {error}", file=sys.stderr)
         self._lease.release()
