@@ -28,9 +28,7 @@ struct dl_keeping { /* How far the learners' optimizer state is stored (syncer/a
 /* Why a stop loses it. */
 #define DL_NO_ROOM_FOR_STATE "the syncers' volumes have no room for it: raise syncer.storage.size"
 #define DL_STATE_NOT_STORED "its upload failed or stalled: see `diloco logs --previous`"
-#define DL_NO_KEEPER                                                                                                   \
-    "no learner offers it to the syncers. Unless DILOCO_STATE_DIR keeps it, use the Python package and syncers of "    \
-    "0.4.0 or later"
+#define DL_NO_KEEPER "no learner offers it to the syncers. Unless DILOCO_STATE_DIR keeps it, use the Python package"
 
 /* How far the upload before a planned stop is, in the order in which one shard's state overrides another's. */
 enum dl_final_upload {

@@ -63,7 +63,7 @@ static enum dl_rc await(struct op_target *target, uint32_t shards, const char *i
     }
 }
 
-/* Up to 0.7.0, uploads could skip a requested checkpoint. */
+/* A checkpoint also counts as uploaded if the uploads have skipped it. */
 static void report_upload(const char *id, const char *newest, bool is_in_bucket)
 {
     if (is_in_bucket || strcmp(id, newest) == 0) {

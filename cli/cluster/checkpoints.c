@@ -48,7 +48,6 @@ static enum dl_rc take_first_shard(const cJSON *items, struct list *list, struct
                                              .loss = dl_json_double(item, "loss", NAN)};
         snprintf(row->id_text, sizeof row->id_text, "%s", dl_json_text(item, "id", "?"));
         snprintf(row->name, sizeof row->name, "%s", dl_json_text(item, "name", ""));
-        list->found.has_verdicts = dl_json_member(item, "good") != NULL;
     }
     list->shards = 1;
     return DL_OK;
@@ -169,10 +168,10 @@ enum dl_rc op_cluster_checkpoint_find(struct op_cluster *cluster, const char *wa
     bool is_clock = wanted[0] == 'v' && wanted[1 + strspn(wanted + 1, "0123456789.")] == 0;
     enum dl_rc rc = sy_export_choose(list.found.list, list.found.count, list.shards, wanted, true, &chosen, err);
     snprintf(id, OP_CHECKPOINT_ID_BYTES, "%.*s", OP_CHECKPOINT_ID_BYTES - 1, chosen.id_text);
-    if (rc == DL_OK || (first != NULL && strcmp(wanted, "good") != 0) || (list.found.has_verdicts && !is_clock)) {
+    if (rc == DL_OK || (first != NULL && strcmp(wanted, "good") != 0) || (!list.found.lacks_bucket && !is_clock)) {
         return rc;
     }
-    /* Only the export server knows vector clocks, and up to 0.7.0 what is good. */
+    /* Only the export server knows vector clocks, and why no volume has a good checkpoint. */
     struct sy_fetch_metadata found = {.wants_list = false};
     rc = op_download_metadata(cluster, wanted, &found, err);
     snprintf(id, OP_CHECKPOINT_ID_BYTES, "%s", found.checkpoint);

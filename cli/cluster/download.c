@@ -52,9 +52,7 @@ static enum dl_rc look_at(struct op_cluster *cluster, const char *name, struct s
     if (rc == DL_OK) {
         op_pod_read_state(tree, &out->pod);
         out->exists = true;
-        /* A syncer that an older operator started has no export server. */
-        out->serves =
-            out->pod.is_up && out->pod.is_ready && !out->pod.is_leaving && strstr(text, DL_ENV_EXPORT_LISTEN) != NULL;
+        out->serves = out->pod.is_up && out->pod.is_ready && !out->pod.is_leaving;
     }
     cJSON_Delete(tree);
     return rc == DL_ENOTFOUND ? DL_OK : rc;
@@ -302,7 +300,7 @@ static enum dl_rc download_output(struct op_cluster *cluster, const struct op_do
     return rc;
 }
 
-/* A reader would wait in vain for the volume of a syncer that has never started. Older operators do not report that. */
+/* A reader would wait in vain for the volume of a syncer that has never started. */
 static enum dl_rc require_state(const struct op_job_object *job, struct dl_err *err)
 {
     if (!dl_json_bool(dl_json_member(job->status, "syncer"), "started", true)) {

@@ -278,14 +278,10 @@ static enum dl_rc start_pod(struct turn *t, uint32_t shard, struct dl_err *err)
 
 static enum dl_rc explain(struct turn *t, const char *name, const struct pod_state *pod, struct dl_err *err)
 {
-    bool has_no_program = strstr(pod->why, "no such file") != NULL && strstr(pod->why, "diloco-export") != NULL;
     if (!t->is_check) { /* With 2 it has found nothing to go back to; but several shards have been checked before. */
-        t->wanted->is_begun = t->is_repeat || t->shards > 1 || (pod->code != 2 && !has_no_program);
+        t->wanted->is_begun = t->is_repeat || t->shards > 1 || pod->code != 2;
     }
-    return has_no_program
-               ? dl_err_set(err, DL_EUNSUPPORTED, "the image of the syncers has no diloco-export: use a newer one")
-               : dl_err_set(err, pod->code == 2 ? DL_EINVAL : DL_EIO, "pod %s ended with %d: %s", name, pod->code,
-                            pod->why);
+    return dl_err_set(err, pod->code == 2 ? DL_EINVAL : DL_EIO, "pod %s ended with %d: %s", name, pod->code, pod->why);
 }
 
 /* A pod that downloads from the bucket logs how far it is. */

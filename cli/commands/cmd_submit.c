@@ -243,19 +243,6 @@ static void print_next_steps(const struct op_cluster_place *place, const struct 
     }
 }
 
-/* The API server silently drops fields that an older CRD lacks. */
-static void warn_of_dropped_evaluator(struct op_cluster *cluster, const struct op_submission *given)
-{
-    OP_AUTO_JOB job = {0};
-    struct dl_err ignored;
-    bool is_wanted = given->evaluator != NULL ? given->evaluator[0] != NULL
-                                              : given->spec != NULL && given->spec->evaluator.command.count > 0;
-    if (is_wanted && op_cluster_job(cluster, &job, &ignored) == DL_OK &&
-        dl_json_member(job.spec, "evaluator") == NULL) {
-        fputs("warning: the job has no evaluator, because that needs the operator and CRD of 0.4.0 or later\n", stderr);
-    }
-}
-
 static enum dl_rc follow_and_download(struct op_cluster *cluster, const struct arguments *arguments,
                                       const struct op_submitted *run, int *code, struct dl_err *err)
 {
@@ -264,7 +251,6 @@ static enum dl_rc follow_and_download(struct op_cluster *cluster, const struct a
     printf("%s job %s in namespace %s; its output is saved in %s/logs until Ctrl-C detaches\n",
            is_new ? "created" : "attached to", run->job, op_cluster_namespace(cluster), run->folder);
     fflush(stdout);
-    warn_of_dropped_evaluator(cluster, &arguments->submission);
     enum dl_rc rc = op_follow_job(cluster, run->folder, arguments->is_plain, &end, err);
     bool is_deleted = end == OP_FOLLOW_DELETED;
     if (is_deleted) {

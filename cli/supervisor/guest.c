@@ -275,11 +275,9 @@ static void follow_home(struct op_supervisor *s, struct op_progress *progress)
     const struct dl_job_status *last = op_poller_view(s->poller, 0, s->now_ns, true);
     progress->finishing =
         last != NULL && !policy->is_stopped && (last->phase == DL_STATUS_FINISHING || last->phase == DL_STATUS_ENDED);
-    policy->has_finished = s->plan.running == 0 && s->children->tallies[s->first_id].ended_itself;
     if (take_learners_result(s, progress)) {
         return;
     }
-    op_guest_infer_end(policy, progress);
     if (progress->result > DL_STOP_REQUESTED && last != NULL) {
         op_local_outcome_set_failure(s, last->message);
     } else if (policy->state == OP_HOME_REFUSED) {

@@ -218,10 +218,4 @@ void dl_status_put_as(const struct dl_job_status *status, enum dl_record_form fo
 const char *dl_status_result_name(int result);
 int dl_status_result_parse(const char *name);
 
-/* The job's steps. The `step` of a syncer up to 0.6.0 stands still after its learners have been replaced. */
-static inline uint64_t dl_status_steps(const struct dl_job_status *status)
-{
-    return status->step > status->job_steps ? status->step : status->job_steps;
-}
-
 #endif

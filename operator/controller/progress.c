@@ -151,9 +151,9 @@ static void take_shard(struct op_controller *c, struct op_job *job, uint32_t sha
     if (view->result > DL_STOP_REQUESTED && view->message[0] != 0) {
         memcpy(job->record.attempt.syncer_error, view->message, sizeof job->record.attempt.syncer_error);
     }
-    /* An older syncer uploads nothing at a stop. */
-    bool is_older = job->has_bucket && view->final_upload == DL_FINAL_UPLOAD_NONE;
-    own->upload = is_older ? DL_FINAL_UPLOAD_FAILED : job->has_bucket ? view->final_upload : DL_FINAL_UPLOAD_NONE;
+    /* A syncer that started before the job got its bucket uploads nothing at a stop. */
+    bool lacks_bucket = job->has_bucket && view->final_upload == DL_FINAL_UPLOAD_NONE;
+    own->upload = lacks_bucket ? DL_FINAL_UPLOAD_FAILED : job->has_bucket ? view->final_upload : DL_FINAL_UPLOAD_NONE;
     own->zones_digest = view->zones_digest;
     own->kept_digest = view->keeps_checkpoints ? digest_of_kept(view->kept_checkpoints) : 0;
     memcpy(own->lost_checkpoint, view->lost_checkpoint, sizeof own->lost_checkpoint);

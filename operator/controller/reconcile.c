@@ -104,9 +104,6 @@ static uint32_t observe(const struct turn *t, struct op_instance *instances)
             /* Restarts do not fail the job if the setup excuses them, or if a replacement syncer finds no weights. */
             instance->restarts = 0;
         }
-        if (t->job->guest != NULL && held->deleted_ns == 0) {
-            op_guest_observe(t->job->guest, pod, instance->connected);
-        }
     }
     op_instances_share_promises(instances, count);
     return count;
@@ -118,7 +115,6 @@ static void find_guest_end(const struct turn *t, struct op_progress *progress)
     for (uint32_t i = 0; t->bucket != NULL && i < t->bucket->count; i++) {
         (void)op_guest_take_result(t->bucket->pods[i]->pod.last_word, progress);
     }
-    op_guest_infer_end(t->job->guest, progress);
 }
 
 /* --- a job that is over --- */

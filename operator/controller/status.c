@@ -362,7 +362,7 @@ static void describe_end(struct turn *t)
     }
     if (view->shards_heard > 0) {
         snprintf(text, size, "%s after %" PRIu64 " tokens, %" PRIu64 " rounds, step %" PRIu64,
-                 op_reason_name(t->plan.reason), view->tokens, view->round, dl_status_steps(view));
+                 op_reason_name(t->plan.reason), view->tokens, view->round, view->step);
     }
     bool is_missed = false;
     for (uint32_t i = 0; i < t->job->wanted.shards; i++) {

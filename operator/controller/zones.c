@@ -65,8 +65,6 @@ static void judge(const struct turn *t, const struct dl_zones *zones, struct op_
         .has_trained = job->progress->has_trained,
         .takes_budget = job->zones->takes_budget,
         .has_budget = job->zones->has_budget,
-        .are_zones_heeded =
-            view->shards_heard == 0 || view->zones_digest != 0 || dl_sites_billed(&view->sites, false) > 0,
     };
     op_crossing_judge(&crossing, out);
 }

@@ -7,7 +7,6 @@
 #include "common/spec/settings.h"
 #include "common/wire/wire.h"
 
-#define HTTP_NOT_FOUND 404
 #define HTTP_CONFLICT 409
 
 static void take_settings(struct op_home *home, const char *text)
@@ -35,8 +34,6 @@ bool op_home_refresh(struct op_home *home, int64_t now_ns)
     DL_AUTO_FREE char *text = op_poller_fetch(home->poller, 0, "settings");
     if (text != NULL) {
         take_settings(home, text);
-    }
-    if (text != NULL || op_poller_http_status(home->poller, 0) == HTTP_NOT_FOUND) { /* Older syncers lack the page. */
         home->epoch = epoch;
     }
     return dl_settings_digest(home->spec, DL_SETTINGS_ALL) != before;
@@ -54,7 +51,6 @@ void op_home_news(const struct op_home *home, int64_t now_ns, struct op_home_new
         /* A shard that has ended soon stops answering, while the others finish. */
         bool has_ended = last != NULL && last->result != DL_STATUS_RESULT_NONE;
         out->is_heard = out->is_heard && last != NULL && (error[0] == 0 || has_ended);
-        out->is_spent = out->is_spent || (last != NULL && last->token_budget > 0 && last->tokens >= last->token_budget);
         if (error[0] != 0 && !out->is_refused && !out->is_full) {
             snprintf(out->error, sizeof out->error, "%s", error);
             out->is_full = op_poller_http_status(home->poller, shard) == HTTP_CONFLICT;

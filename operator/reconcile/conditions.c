@@ -126,7 +126,7 @@ static struct op_problem known_harm(const struct op_facts *facts)
 
 static const char *describe_failure(const struct op_facts *facts, char out[OP_CONDITION_MESSAGE_MAX])
 {
-    /* A syncer may exit before its last status is read, and one of 0.4.0 or earlier leaves no cause. */
+    /* A syncer may exit before its last status is read. */
     const char *error = facts->syncer_error != NULL && facts->syncer_error[0] != 0
                             ? facts->syncer_error
                             : "a syncer ended the job because the training did not reach the model";
@@ -634,7 +634,7 @@ static void put_syncer(const struct op_facts *facts, struct dl_json_out *out)
     dl_json_put_text(out, "url", facts->is_sizing ? NULL : facts->url);
     if (view != NULL) { /* When no syncer answers, the status keeps what they said last. */
         dl_json_put_u64(out, "round", view->round);
-        dl_json_put_u64(out, "step", dl_status_steps(view));
+        dl_json_put_u64(out, "step", view->step);
         dl_json_put_u64(out, "tokens", view->tokens);
         put_number_text(out, "loss", view->loss, 4);
         put_number_text(out, "validationLoss", view->validation_last.known ? view->validation_last.loss : NAN, 4);

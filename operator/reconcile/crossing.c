@@ -60,9 +60,7 @@ static void write_remedy(const struct op_crossing *crossing, const struct tally 
     const char *what = do_syncers_suffice ? "the syncers" : "the syncers and pools";
     if (!crossing->has_trained && name[0] != 0) {
         snprintf(out, size, "Nothing is trained yet: create the job again with %s in %s%s", what, name,
-                 crossing->takes_budget && !crossing->has_budget ? ", or set sync.trafficBudget" : "");
-    } else if (crossing->has_budget) {
-        snprintf(out, size, "Its older syncers ignore zones: suspend and resume the job to apply sync.trafficBudget");
+                 crossing->takes_budget ? ", or set sync.trafficBudget" : "");
     } else {
         snprintf(out, size, "%s %s to one zone",
                  crossing->takes_budget ? "Set sync.trafficBudget to the GB an hour that you accept, or move" : "Move",
@@ -83,7 +81,7 @@ void op_crossing_judge(const struct op_crossing *crossing, struct op_problem *ou
                        ? crossing->billed_bytes_per_hour
                        : crossing->learner_bytes_per_hour * apart / DL_MAX(shards.all, 1u);
     out->kind = OP_PROBLEM_NONE;
-    if (3 * apart <= pairs || bytes < OP_CROSSING_BYTES_MIN || (crossing->has_budget && crossing->are_zones_heeded)) {
+    if (3 * apart <= pairs || bytes < OP_CROSSING_BYTES_MIN || crossing->has_budget) {
         return;
     }
     char of_shards[2 * LIST_MAX], of_learners[2 * LIST_MAX], remedy[192];

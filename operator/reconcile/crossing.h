@@ -16,7 +16,6 @@ struct op_crossing {
     bool has_trained;
     bool takes_budget; /* The job may set sync.trafficBudget. */
     bool has_budget;
-    bool are_zones_heeded; /* The syncers keep a budget in these zones, or will. Older ones may not know them. */
 };
 
 /* Sets `*out` while over a third of the traffic crosses zones and no budget limits it, and clears it otherwise. */

@@ -57,7 +57,7 @@ struct op_failover_facts op_failover_facts_of(struct op_failover *failover, cons
     facts.silent_ns = sight->now_ns - shard->answered_ns;
     facts.node = pod != NULL ? node_of(sight, pod) : NULL;
     facts.is_suspect = pod != NULL && (pod->is_far_from_volume || op_syncer_is_stranded(pod, facts.node));
-    /* Older operators raised the term, and then deleted the claim before the pod. */
+    /* Somebody has deleted the claim, and only a pod of an earlier term may still hold it. */
     facts.is_doomed = facts.fallback != NULL && facts.fallback->is_leaving &&
                       (pod == NULL || (pod->claim == shard->at.fallback && pod->term < shard->at.term));
     return facts;
@@ -235,9 +235,7 @@ void op_failover_on_poll(struct op_failover *failover, const struct op_failover_
     } else if (pod->claim == shard->at.claim) {
         shard->has_weights = true;
         shard->trial_round = status->round;
-        /* Older syncers say so only in a warning, for five minutes. */
-        shard->is_from_learners = shard->is_from_learners || status->failover.is_from_learners ||
-                                  strstr(status->warning, DL_WARNING_FAILOVER) != NULL;
+        shard->is_from_learners = shard->is_from_learners || status->failover.is_from_learners;
     }
 }
 

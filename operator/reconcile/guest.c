@@ -27,7 +27,6 @@ int op_guest_follow(struct op_guest *guest, const struct op_home_news *news, int
     int64_t gap_ns = guest->followed_ns != 0 ? now_ns - guest->followed_ns : 0;
     guest->followed_ns = now_ns;
     guest->is_stopped = news->result == DL_STOP_REQUESTED;
-    guest->is_spent = news->is_spent;
     bool has_ended = news->result >= 0 && !guest->is_stopped;
     if (has_ended || (news->is_heard && !news->is_refused && !guest->is_stopped)) {
         guest->state = OP_HOME_CONNECTED;
@@ -55,7 +54,6 @@ void op_guest_put(const struct op_guest *guest, struct dl_json_out *out)
     dl_json_put_text(out, "home", state_names[guest->state]);
     dl_json_put_text(out, "error", guest->error);
     dl_json_put_bool(out, "stopped", guest->is_stopped);
-    dl_json_put_bool(out, "budgetSpent", guest->is_spent);
     dl_json_put_text(out, "job", guest->job);
     dl_json_put_text(out, "endpoints", guest->endpoints);
     dl_json_put_text(out, "manifest", guest->manifest);
@@ -105,7 +103,6 @@ void op_guest_read(struct op_guest *guest, const cJSON *status)
     if (state != OP_HOME_UNKNOWN || !op_guest_is_paused(guest)) {
         guest->state = state;
         guest->is_stopped = dl_json_bool(relay, "stopped", false);
-        guest->is_spent = dl_json_bool(relay, "budgetSpent", false);
         snprintf(guest->job, sizeof guest->job, "%s", dl_json_text(relay, "job", ""));
         snprintf(guest->error, sizeof guest->error, "%s", dl_json_text(relay, "error", ""));
     }
@@ -141,29 +138,12 @@ void op_guest_restrict(const struct op_guest *guest, struct op_wanted *wanted)
     }
 }
 
-void op_guest_observe(struct op_guest *guest, const struct op_pod *pod, bool is_connected)
-{
-    if (pod->is_done && pod->code == 0 && !pod->is_leaving && !pod->is_disrupted) {
-        guest->has_finished = true;
-    } else if (pod->is_up && is_connected) {
-        guest->has_finished = false;
-    }
-}
-
 bool op_guest_take_result(const char *name, struct op_progress *progress)
 {
     int result = dl_status_result_parse(name);
     bool is_taken = progress->result < 0 && result != DL_STATUS_RESULT_NONE && result != DL_STOP_REQUESTED;
     progress->result = is_taken ? result : progress->result;
     return is_taken;
-}
-
-void op_guest_infer_end(const struct op_guest *guest, struct op_progress *progress)
-{
-    bool is_silent = guest->state == OP_HOME_UNKNOWN || guest->state == OP_HOME_UNREACHABLE;
-    if (guest->has_finished && guest->is_spent && is_silent && !guest->is_stopped && progress->result < 0) {
-        progress->result = DL_STOP_SUCCEEDED;
-    }
 }
 
 void op_guest_problem(const struct op_guest *guest, struct op_problem *problem)

@@ -40,9 +40,7 @@ struct op_guest {
     char *endpoints, *manifest; /* Owned. NULL: the invitation is not known yet. */
     uint32_t first_learner, learners;
     bool has_ca;
-    bool has_finished; /* A learner has exited with 0 unasked, and none has been connected since. */
     bool is_stopped;   /* The home's last word was that its owner has stopped it. It can be resumed. */
-    bool is_spent;     /* Its budget was used up when it last answered. */
     int64_t silent_ns; /* For how long it has not answered, while this machine was awake. */
     int64_t followed_ns;
     /* Only in the operator: */
@@ -55,8 +53,7 @@ struct op_home_news { /* The outcome of the latest requests. */
     bool is_heard;    /* All shards have answered. */
     bool is_refused;  /* The invitation is no longer valid. */
     bool is_full;     /* Other machines have the learner ids that this one asked for. */
-    bool is_spent;
-    int result; /* enum dl_stop_result; negative: the job goes on. */
+    int result;       /* enum dl_stop_result; negative: the job goes on. */
     double timeout_seconds, join_timeout_seconds;
     char error[OP_CONDITION_MESSAGE_MAX];
 };
@@ -84,11 +81,6 @@ void op_guest_restrict(const struct op_guest *guest, struct op_wanted *wanted);
  * the result's name and a line of text to DL_ENV_RESULT_FILE. This sets `progress` from that name, unless the home has
  * given a result itself or was merely stopped. Returns whether it did. */
 bool op_guest_take_result(const char *name, struct op_progress *progress);
-/* Learners with an older library write no result. They exit with 0, but so they do after a stop. This sets `progress`
- * to success if the silent home had also used up its budget. */
-void op_guest_infer_end(const struct op_guest *guest, struct op_progress *progress);
-/* Call before that for each pod that the operator has not deleted. */
-void op_guest_observe(struct op_guest *guest, const struct op_pod *pod, bool is_connected);
 /* Sets `problem` if the learners are paused. */
 void op_guest_problem(const struct op_guest *guest, struct op_problem *problem);
 

@@ -32,7 +32,7 @@ void op_problems_combine(const struct op_problems *all, struct op_problem *out, 
     struct op_problem *storage = &asides[OP_ASIDE_STORAGE], *rollout = &asides[OP_ASIDE_ROLLOUT];
     memset(asides, 0, OP_ASIDES * sizeof *asides);
     if (view != NULL) {
-        op_problem_of_warning(op_storage_warning(view), storage);
+        op_problem_of_warning(view->storage_warning, storage);
     }
     *rollout = all->halt.kind != OP_PROBLEM_NONE ? all->halt : all->rollout_wait;
     const struct op_problem *shown = rollout->kind == OP_PROBLEM_NONE || outranks_rollout(all) ? &all->first

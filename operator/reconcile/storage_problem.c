@@ -26,16 +26,6 @@ bool op_stored_shape_read(const struct op_pod *pod, struct op_stored_shape *out)
     return shards >= 1 && shards <= DL_SPEC_SHARDS_MAX && fragments <= DL_SPEC_FRAGMENTS_MAX && parameters > 0;
 }
 
-const char *op_storage_warning(const struct dl_job_status *view)
-{
-    if (view->storage_warning[0] != 0) {
-        return view->storage_warning;
-    }
-    /* A syncer up to 0.6.0 has only the one warning. */
-    const char *upload = strstr(view->warning, DL_WARNING_UPLOAD), *other = strstr(view->warning, DL_WARNING_STORAGE);
-    return upload != NULL ? upload : other != NULL ? other : "";
-}
-
 enum op_problem_kind op_warning_kind(const char *warning)
 {
     if (strncmp(warning, DL_WARNING_UPLOAD, strlen(DL_WARNING_UPLOAD)) == 0) {

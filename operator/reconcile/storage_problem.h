@@ -9,9 +9,6 @@
 /* Returns why a syncer's last run had no state to start from, or OP_PROBLEM_NONE if that is not why it ended. */
 enum op_problem_kind op_missing_state(const struct op_pod *pod);
 
-/* Returns what the syncers fail to store, which may be empty. */
-const char *op_storage_warning(const struct dl_job_status *view);
-
 /* Returns the kind of problem as which a syncer's warning is shown. */
 enum op_problem_kind op_warning_kind(const char *warning);
 

@@ -398,7 +398,7 @@ static void fetch_end(struct fetch *fetch, enum dl_rc rc)
     }
 }
 
-/* Shard 0 alone would choose a good checkpoint that another shard has lost. `id` stays as it is for older servers. */
+/* Shard 0 alone would choose a good checkpoint that another shard has lost. Without the bucket, `id` stays. */
 static enum dl_rc find_good(const struct sy_fetch_options *options, char id[SY_EXPORT_TEXT_MAX], struct dl_err *err)
 {
     char folder[PATH_MAX];
@@ -414,7 +414,7 @@ static enum dl_rc find_good(const struct sy_fetch_options *options, char id[SY_E
     }
     rc = sy_fetch_metadata(&listing, &found, err);
     dl_folder_remove(folder);
-    if (rc == DL_OK && found.has_verdicts) {
+    if (rc == DL_OK && !found.lacks_bucket) {
         rc = sy_export_choose(found.list, found.count, options->shards, "good", true, &good, err);
         memcpy(id, good.id_text, SY_EXPORT_TEXT_MAX);
     }
@@ -443,17 +443,6 @@ enum dl_rc sy_fetch_weights(const struct sy_fetch_options *options, struct sy_ex
     return rc;
 }
 
-static bool has_verdicts(const char *folder)
-{
-    struct dl_tape_db tape;
-    struct dl_err ignored;
-    bool has =
-        dl_tape_db_open(&tape, folder, &ignored) == DL_OK &&
-        sqlite3_table_column_metadata(tape.db, NULL, "counters", NULL, NULL, NULL, NULL, NULL, NULL) == SQLITE_OK;
-    dl_tape_db_close(&tape);
-    return has;
-}
-
 static enum dl_rc read_list(struct fetch *fetch, struct sy_fetch_metadata *metadata, struct dl_err *err)
 {
     char name[32], path[PATH_MAX];
@@ -471,10 +460,9 @@ static enum dl_rc read_list(struct fetch *fetch, struct sy_fetch_metadata *metad
     while ((rc = download(fetch, 0, SY_KNOWN_FILE, METADATA_BYTES_MAX, path, err)) == DL_AGAIN) {
         usleep(BUCKET_POLL_US); /* The server lists the bucket, which it does for a limited time. */
     }
-    metadata->has_verdicts = has_verdicts(fetch->dirs[0]);
     if (rc == DL_EIO && !is_missing(rc, err)) { /* The volumes' own checkpoints can be used without the bucket. */
         fprintf(stderr, "warning: only the checkpoints on the volumes are read: %s\n", err->text);
-        metadata->has_verdicts = false; /* If none of them is good, the server says why. */
+        metadata->lacks_bucket = true; /* If none of them is good, the server says why. */
         rc = DL_OK;
     }
     return rc == DL_OK || is_missing(rc, err) ? sy_export_list(&folders, &metadata->list, &metadata->count, err) : rc;
@@ -494,7 +482,7 @@ static enum dl_rc read_metadata(struct fetch *fetch, struct sy_fetch_metadata *m
     if (rc == DL_OK && metadata->wants_history) {
         rc = download(fetch, 0, SY_TRANSFER_HISTORY, METADATA_BYTES_MAX, path, err);
         rc = rc == DL_OK    ? dl_file_read(path, METADATA_BYTES_MAX, &metadata->history, &size, err)
-             : rc == DL_EIO ? dl_err_wrap(err, "the run has no history yet, or its syncer image is too old to serve it")
+             : rc == DL_EIO ? dl_err_wrap(err, "the run has no history yet")
                             : rc;
     }
     return rc;
@@ -515,7 +503,7 @@ enum dl_rc sy_fetch_metadata(const struct sy_fetch_options *options, struct sy_f
 
 /* --- finished exports --- */
 
-/* Leaves the listing in fetch->body. The stamp is empty if the server is too old to send one. */
+/* Leaves the listing in fetch->body. */
 static enum dl_rc ask_listing(struct fetch *fetch, char stamp[STAMP_MAX], struct dl_err *err)
 {
     enum dl_rc rc = ask(fetch, 0, "", &(struct sy_transfer_request){.verb = SY_TRANSFER_OPEN, .size = CHUNK_MIN}, err);

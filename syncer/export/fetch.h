@@ -44,7 +44,7 @@ struct sy_fetch_metadata {
     char checkpoint[SY_EXPORT_TEXT_MAX]; /* The id of `options->checkpoint`. */
     struct sy_export_checkpoint *list;   /* The caller frees it with sy_export_free. */
     uint32_t count;
-    bool has_verdicts; /* The list says which are good. Up to 0.7.0, only the server itself could tell. */
+    bool lacks_bucket; /* The bucket could not be read, so the list has only the checkpoints on the volumes. */
     char *history;     /* The dashboard's JSON. The caller frees it. */
 };
 

@@ -34,7 +34,7 @@ enum sy_transfer_verb {
  * A server of finished exports has no sessions. There `session` is the run whose subfolder is meant, or 0 for the top
  * folder, and OPEN returns up to `size` bytes of its listing: a name per line, with "/" after those of subfolders. The
  * model's files in subfolders follow with their paths, which older clients skip. A last line that begins with
- * SY_TRANSFER_STAMP changes whenever a file does. Older servers send none. */
+ * SY_TRANSFER_STAMP changes whenever a file does. */
 struct sy_transfer_request {
     enum sy_transfer_verb verb;
     uint64_t session; /* Chosen at random by the client. Every request may be repeated. */

@@ -161,29 +161,18 @@ void sy_sites_order(struct sy_server *server, const struct dl_grant *grant)
     }
 }
 
-/* Commands before 0.4.0 take the line of a vouched grant for damage. */
-static char *text_without_vouches(const struct dl_grants *grants)
-{
-    struct dl_grants plain = *grants;
-    for (uint32_t i = 0; i < plain.count; i++) {
-        plain.items[i].is_vouched = false;
-    }
-    return dl_grants_text(&plain);
-}
-
 char *sy_sites_invitations_json(const struct sy_server *server)
 {
     struct dl_err err;
     struct dl_json_out out;
     DL_AUTO_FREE char *manifest = NULL;
     DL_AUTO_FREE char *grants = dl_grants_text(&server->sites->grants);
-    DL_AUTO_FREE char *plain = text_without_vouches(&server->sites->grants);
-    if (grants == NULL || plain == NULL || dl_spec_shared_json(server->spec, &manifest, &err) != DL_OK) {
+    if (grants == NULL || dl_spec_shared_json(server->spec, &manifest, &err) != DL_OK) {
         return NULL;
     }
     dl_json_out_init(&out);
     dl_json_object_begin(&out, NULL);
-    dl_json_put_text(&out, "grants", plain);
+    dl_json_put_text(&out, "grants", grants);
     if (sy_core_takes_vouches(server->core)) {
         dl_json_put_text(&out, "grantsWithVouches", grants);
     }

@@ -128,8 +128,6 @@ FAULTS = (
      "halts[record->edit.work]", "halts[ON ? OP_WORK_NONE : record->edit.work]"),
     ("controller_truth", "operator/reconcile/problems.c", "a halt hides failing uploads",
      "    *out = *shown;", "    *out = *shown;\n    if (ON && all->halt.kind != OP_PROBLEM_NONE) { *out = all->halt; return; }"),
-    ("controller_truth", "operator/reconcile/conditions.c", "the status shows the furthest learner's step",
-     '"step", dl_status_steps(view)', '"step", ON ? view->step : dl_status_steps(view)'),
     ("controller_truth", "operator/render/objects_set.c", "a restarted syncer forgets that the job was stopped",
      "    if (set->attempt[0] != 0) {", "    if (!ON && set->attempt[0] != 0) {"),
     ("controller_truth", "operator/controller/reconcile.c", "an invalid spec freezes the counts",

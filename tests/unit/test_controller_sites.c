@@ -145,11 +145,9 @@ static void test_guest_misses_the_result(void)
     CU_ASSERT(says("Succeeded", "False/NotFinished"));
     stage.syncer_says = RELAY(TRAINING, "unreachable"); /* Learners also exit with 0 when the home is stopped. */
     UNTIL(says("phase", "Suspended"));
-    stage.syncer_says = RELAY_WITH(TRAINING, "unreachable", "\"budgetSpent\":true,\"stopped\":true,");
+    stage.syncer_says = RELAY_WITH(TRAINING, "unreachable", "\"stopped\":true,");
     UNTIL(contains(JOB, "job big was stopped by its owner"));
     CU_ASSERT(says("phase", "Suspended"));
-    stage.syncer_says = RELAY_WITH(TRAINING, "unreachable", "\"budgetSpent\":true,");
-    UNTIL(says("phase", "Succeeded"));
     end_stage();
 }
 
@@ -222,7 +220,7 @@ UNIT_MAIN("controller_sites",
           {"an exposed job's syncers hear of a custom trainer", test_syncers_hear_of_a_custom_trainer},
           {"a rejected Ingress is named and blocks no training", test_rejected_exposure},
           {"remote learners count towards min and max", test_remote_learners_count},
-          {"a guest whose home is gone succeeds only if the budget was used", test_guest_misses_the_result},
+          {"a guest whose home is gone does not succeed without a result", test_guest_misses_the_result},
           {"a guest says why it cannot connect, and resumes after its end", test_guest_explains_its_wait_and_resumes},
           {"a guest hears the result from a learner", test_guest_hears_the_result_from_a_learner},
           {"a guest starts, pauses, resumes and ends with its home", test_guest_follows_its_home})

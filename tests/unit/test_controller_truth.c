@@ -39,8 +39,8 @@ static struct truth {
     struct pool pools[POOLS];
     struct version versions[VERSIONS];
     int pool_count, version_count, names;
-    int steps, furthest_step, pushes, checkpoint;
-    bool is_suspended, is_invalid, uploads_fail, has_old_syncers;
+    int steps, pushes, checkpoint;
+    bool is_suspended, is_invalid, uploads_fail;
     char kept[DL_KEPT_CHECKPOINTS_TEXT_MAX]; /* The checkpoints that the syncer was told to keep. */
     char lost[16];                           /* One of them that it lacks. */
     int announced_edits;
@@ -122,16 +122,14 @@ static void describe_job(const struct process *syncer, cJSON *status)
     complete_status(syncer, status);
     snprintf(id, sizeof id, "1.%d", truth.checkpoint);
     op_tree_number(status, "tokens", truth.pushes);
-    op_tree_number(status, "step", truth.has_old_syncers ? truth.furthest_step : truth.steps);
+    op_tree_number(status, "step", truth.steps);
     op_tree_number(status, "jobSteps", truth.steps);
     op_tree_text(status, "warning", truth.uploads_fail ? UPLOAD_ERROR : "");
-    if (!truth.has_old_syncers) {
-        op_tree_text(status, "storageWarning", truth.uploads_fail ? UPLOAD_ERROR : "");
-        op_tree_text(status, "lastCheckpoint", truth.checkpoint > 0 ? id : "");
-        op_tree_text(status, "keptCheckpoints", truth.kept);
-        op_tree_text(status, "lostCheckpoint", truth.lost);
-        op_tree_bool(status, "keepsCheckpoints", true);
-    }
+    op_tree_text(status, "storageWarning", truth.uploads_fail ? UPLOAD_ERROR : "");
+    op_tree_text(status, "lastCheckpoint", truth.checkpoint > 0 ? id : "");
+    op_tree_text(status, "keptCheckpoints", truth.kept);
+    op_tree_text(status, "lostCheckpoint", truth.lost);
+    op_tree_bool(status, "keepsCheckpoints", true);
     if (has_ended(syncer)) {
         op_tree_text(status, "phase", "Ended");
         op_tree_text(status, "result", "requested");
@@ -188,7 +186,6 @@ static void run_and_count(void)
         if (pod_of(it) != NULL && script_of(it)->merged > before[it - world.processes]) {
             count_push(&truth.versions[version_of(it->pod)]);
         }
-        truth.furthest_step = DL_MAX(truth.furthest_step, script_of(it)->merged);
     }
     if (truth.pushes > pushes && ++truth.steps % CHECKPOINT_SECONDS == 0) {
         truth.checkpoint++;
@@ -343,7 +340,7 @@ static void check_undo(const struct version *version)
     if (is_told ? version->merged == 0 : version->merged - version->merged_unwatched > UNSEEN_PUSHES) {
         FAULT("%d pushes of the edit were merged, and the job says: %s", version->merged, degraded("message"));
     }
-    if (!is_told || truth.has_old_syncers) {
+    if (!is_told) {
         return;
     }
     char id[16];
@@ -602,7 +599,6 @@ static void begin(uint64_t seed)
     cloud.groups[SPOT].quota = 8;
     fault[0] = 0;
     truth = (struct truth){.pool_count = 2 + draw(2), .version_count = 1, .versions[0].kind = "good"};
-    truth.has_old_syncers = draw(4) == 0;
     truth.pools[0] = (struct pool){.name = "a", .group = SPOT, .replicas = 1 + draw(3)};
     truth.pools[1] = (struct pool){.name = "b", .group = ON_DEMAND, .replicas = draw(3)};
     truth.pools[2] = (struct pool){.name = "c", .group = SPOT, .replicas = 1};
@@ -753,7 +749,6 @@ static bool advises_rollback(void)
 static void test_checkpoint_before_an_edit(void)
 {
     begin(1);
-    truth.has_old_syncers = false;
     await(does_each_pool_train, "each pool trains");
     pass(100);
     int before = truth.announced_edits;

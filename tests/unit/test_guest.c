@@ -117,20 +117,6 @@ static void test_other_results_and_refusals_count_at_once(void)
     CU_ASSERT_EQUAL(after(1, &refusal), OP_HOME_REFUSED);
 }
 
-static void test_a_missed_end_needs_a_used_budget(void)
-{
-    for (unsigned row = 0; row < 16; row++) {
-        struct op_home_news news = (row & 1) != 0 ? stopped : (row & 8) != 0 ? answers : silent;
-        struct op_progress progress = {.result = -1};
-        news.is_spent = (row & 2) != 0;
-        begin();
-        guest.has_finished = (row & 4) != 0;
-        (void)after(1, &news);
-        op_guest_infer_end(&guest, &progress);
-        CU_ASSERT_EQUAL(progress.result, row == (2 | 4) ? DL_STOP_SUCCEEDED : -1);
-    }
-}
-
 static void test_a_learners_result_counts_unless_it_is_a_stop(void)
 {
     static const struct {
@@ -156,5 +142,4 @@ UNIT_MAIN("guest", {"silence and stops pause a site until an answer", test_silen
           {"its own sleep and clock steps are not silence", test_own_sleep_and_clock_steps_are_not_silence},
           {"other results and refusals count at once", test_other_results_and_refusals_count_at_once},
           {"a learner's result counts unless it is a stop", test_a_learners_result_counts_unless_it_is_a_stop},
-          {"a missed end needs a used budget", test_a_missed_end_needs_a_used_budget},
           {"the hold ends although the relay is down", test_the_hold_ends_although_the_relay_is_down})

@@ -77,7 +77,8 @@ static bool play_cluster(void *context, struct fake_conn *conn, const struct fak
 static void world_start(struct world *w, const char *job)
 {
     *w = (struct world){.err = {.text = ""}, .pod_status = DONE};
-    w->checkpoints = "{\"checkpoints\":[{\"id\":\"1.9\",\"name\":\"\"},{\"id\":\"1.7\",\"name\":\"early\"}]}";
+    w->checkpoints =
+        "{\"checkpoints\":[{\"id\":\"1.9\",\"name\":\"\"},{\"id\":\"1.7\",\"name\":\"early\",\"good\":true}]}";
     w->api = fake_api_start(NULL);
     w->api->hook = play_cluster;
     w->api->hook_context = w;
@@ -264,9 +265,6 @@ static void test_a_failure_and_the_same_again(void)
          "volume "
          "node affinity conflict\"}]}}",
          "affinity conflict", false},
-        {"{\"status\":{\"containerStatuses\":[{\"name\":\"rollback\",\"state\":{\"terminated\":{\"exitCode\":128,"
-         "\"message\":\"exec: /usr/bin/diloco-export: no such file or directory\"}}}]}}",
-         "has no diloco-export", false},
         {"{\"status\":{\"containerStatuses\":[{\"name\":\"rollback\",\"state\":{\"terminated\":{\"exitCode\":2,"
          "\"message\":\"diloco-export: nothing found\\n\"}}}]}}",
          "ended with 2: diloco-export: nothing found", false},

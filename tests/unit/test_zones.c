@@ -159,7 +159,7 @@ static const char *warning(const char *text, struct op_crossing crossing)
 
 static void test_a_job_warns_while_much_traffic_crosses(void)
 {
-    const struct op_crossing running = {.has_trained = true, .takes_budget = true, .are_zones_heeded = true};
+    const struct op_crossing running = {.has_trained = true, .takes_budget = true};
     struct op_crossing other = running;
     CU_ASSERT_STRING_EQUAL(warning("east,west:aa:abbb", running),
                            "75 % of the traffic crosses zones, about 1500 GB an hour (syncers: 2 in east; learners: 3 "
@@ -177,8 +177,6 @@ static void test_a_job_warns_while_much_traffic_crosses(void)
     CU_ASSERT_PTR_NOT_NULL(strstr(warning("a,b:a:bb", other), "about 42 GB"));
     other.has_budget = true;
     CU_ASSERT_STRING_EQUAL(warning("a,b:a:bb", other), "");
-    other.are_zones_heeded = false;
-    CU_ASSERT_PTR_NOT_NULL(strstr(warning("a,b:a:bb", other), "suspend and resume"));
     CU_ASSERT_PTR_NULL(strstr(warning("a,b:a:bb", (struct op_crossing){.has_trained = true}), "trafficBudget"));
     CU_ASSERT_PTR_NOT_NULL(strstr(warning("a,b:a:bb", (struct op_crossing){0}), "again with the syncers in b "));
     CU_ASSERT_PTR_NOT_NULL(strstr(warning("a,b,c:a:abc", running), "the syncers and pools"));
