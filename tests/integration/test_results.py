@@ -447,7 +447,7 @@ def test_a_busy_syncer_does_not_use_up_a_downloads_patience(build):
 def for_each_release(test):
     @functools.wraps(test)
     def run(build):
-        for commit in ("b0d51ec3", "7c8f3435", "f3a6ea16", "f961029c"):
+        for commit in ("b0d51ec3", "7c8f3435", "f3a6ea16", "f961029c", "ff37f574"):
             test(build, commit)
 
     return run
