@@ -130,7 +130,7 @@ def test_only_the_previous_release_may_join(build):
         for features in (0, c.REQUIRED_FEATURES & ~1024):
             expect_refusal(e, "version", f"version 0.4.0 or earlier, and the syncer has {ours}", features=features)
         expect_refusal(e, "version", f"version 0.7.9, and the syncer has {ours}", version="0.7.9")
-        check("0.7.9" in e.status()["warning"], "the job's owner is not told")
+        e.wait(lambda: "0.7.9" in e.status().get("warning", ""), 5, "the warning for the job's owner")
         for version in ("", ours, "0.100.0"):
             welcome = learner(e, hello={"version": version}).welcome
             check(welcome["options"][9][2:].decode() == ours, welcome)
