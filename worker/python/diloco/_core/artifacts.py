@@ -114,7 +114,7 @@ class Client:
                 return data
             text = data.decode(errors="replace").strip()
             if status == 404:
-                raise UnsupportedError("the job's syncers store no files: restart them with version 0.4.0 or later")
+                raise UnsupportedError("the job's syncers store no files: restart them with version 0.8.0 or later")
             if status == 410:
                 raise FileNotFoundError(text)
             if status < 500:

@@ -351,7 +351,7 @@ class Link:
         return result
 
     def settings(self) -> bytes:
-        """Return the job's settings as PATH=VALUE words; nothing if the syncer is too old to tell them."""
+        """Return the job's settings as PATH=VALUE words."""
         words = ctypes.create_string_buffer(SETTINGS_MAX)
         self._check(self.library.diloco_setting(self.handle, None, words, len(words), ErrorText()))
         return words.value
