@@ -69,7 +69,7 @@ static void draw_spec(struct dl_spec *spec, struct dl_rng *rng)
 }
 
 /* Three jobs of four leave the exchange to the syncer; some of those have old learners, or quantize every update. */
-static void draw_exchange(struct dl_spec *spec, struct sim_config *config, struct dl_rng *rng)
+static void draw_exchange(struct dl_spec *spec, struct dl_rng *rng)
 {
     spec->sync.tuned.apply = dl_rng_below(rng, 4) != 0;
     spec->sync.tuned.staleness_max = dl_rng_below(rng, 2) != 0;
@@ -168,7 +168,7 @@ static bool play(uint64_t seed, struct schedule *schedule, struct sim_counts *su
     draw_spec(spec, &rng);
     sim_faults_draw(&config.faults, &rng);
     spec->sync.trust = (enum dl_trust)dl_rng_below(&rng, DL_TRUST_FULL + 1); /* Last: seeds keep what they had drawn. */
-    draw_exchange(spec, &config, &rng);
+    draw_exchange(spec, &rng);
     for (uint32_t i = 0; i < DL_COUNT_OF(damages); i++) {
         if ((schedule->without >> i & 1) != 0) {
             memset((char *)&config.faults + damages[i].at, 0, sizeof(double)); /* All bits zero are 0.0. */
