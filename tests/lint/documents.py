@@ -15,6 +15,7 @@ COMMAND = re.compile(r"(?:^[ $]*|`)(?:[\w./-]+/|kubectl )?(diloco(?:-\w+)?) ([^`
 OPTION = re.compile(r"(?<![\w-])--([a-z][a-z-]*)")
 VARIABLE = re.compile(r"\bDILOCO_[A-Z_]+\b")
 METRIC = re.compile(r"\bdiloco_[a-z_]+\b")
+RELEASED = re.compile(r"^## [\d.]+ \(\d{4}-\d\d-\d\d\)\n.*?(?=^## |\Z)", re.M | re.S)
 SUFFIX = re.compile(r"_(bucket|sum|count)$")
 SOURCES = ("*.c", "*.h", "*.py", "*.sh", "*.yaml", "*.tpl", "Makefile")
 MADE = ("build", "runs", "tests/bench/baseline.json")  # By make and by the programs; need not be there.
@@ -57,6 +58,8 @@ def check(root, path, text, tops, targets, commands, program):
             yield fault(match.start(), f"link to {target}, which does not exist")
         elif anchor and to.suffix == ".md" and anchor not in anchors(to.read_text(encoding="utf-8")):
             yield fault(match.start(), f"link to {match.group(1)}: there is no such heading")
+    if path.name == "CHANGELOG.md":  # A dated section names what its own release had.
+        text = RELEASED.sub(lambda match: "\n" * match[0].count("\n"), text)
     for span in CODE.finditer(text):
         code = span.group(0)
         for match in PATH.finditer(code):

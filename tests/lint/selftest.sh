@@ -98,6 +98,11 @@ for fault in 'See [x](nowhere.md).' 'See [x](#nowhere).' 'See `syncer/nowhere.c`
     expect RED "documents: $fault" gate documents
 done
 rm "$copy/docs/planted.md"
+printf '\n## 0.0.2 (2020-01-01)\n\nType `make nowhere`.\n' >> "$copy/CHANGELOG.md"
+expect GREEN "documents: an earlier release's command in the changelog" gate documents
+printf '\n## Unreleased\n\nType `make nowhere`.\n' >> "$copy/CHANGELOG.md"
+expect RED "documents: a missing command in the changelog's next release" gate documents
+cp "$here/../../CHANGELOG.md" "$copy/"
 expect GREEN "results without a fault" gate results
 sed -i -E 's/[0-9.]+ % against/999 % against/' "$copy/README.md"
 expect RED "results: a figure in the README differs" gate results
