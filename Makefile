@@ -15,7 +15,8 @@
 #   make push              push the release build's images to REGISTRY=HOST/PATH and print the Helm command (ARCHS, IMAGE_TAG)
 #   make release-images    those images as OCI archives, in build/release-images (ARCHS, IMAGE_TAG, IMAGE_PREFIX=localhost)
 #   make images            images of the local build for the test cluster, in build/<variant>/images (IMAGE_TAG=dev)
-#   make release           all release files of the last commit, in build/release-files
+#   make release           make test-full on the last commit, then its release files, in build/release-files (root)
+#   make release-files     only those files, for a commit that has passed make test-full
 #   make manifests         regenerate the CRD, the job reference and helm/install.yaml (HELM=path)
 #   make docs              the documentation site, in build/docs/site; fails on dead links
 #   make pictures          regenerate the dashboard screenshots (RUN=folder)
@@ -24,11 +25,11 @@
 #
 # Test; ONLY="core spec" selects test programs, and CASE=word selects cases
 #   make test              unit tests, and integration tests that cover each feature once
-#   make test-full         make test, the other integration tests, the cluster, sanitizers and lint (root)
-#   make verdict           whether this checkout can be released: runs the tests that have no recorded result (root; BASE=commit for a small fix)
-#   make test-ci           what CI runs: the part of test-full that fits 55 minutes, chosen by the change (root; CI_BASE=commit)
-#   make durations         record the durations of the last make test-full, which set timeouts and CI's choice
-#   make test-quick        changed short unit tests, one short run and the linters
+#   make test-full         the gate of a release: make test, the other integration tests, the cluster, sanitizers, lint and the upgrade (root)
+#   make soak              the long searches for faults, once per release (root; ONLY="outcomes idioms simulations fuzzing walkthroughs goals")
+#   make test-ci           what CI runs: make test, sanitizers, lint, the fixtures and two cluster tests (root)
+#   make durations         record the durations of the last make test-full, which set the timeouts
+#   make test-quick        the short unit tests, one short run and the linters
 #   make unit              unit tests
 #   make sanitize          unit tests under the address, undefined behavior and thread sanitizers
 #   make integration       tests with real processes (TIER=basic: those of make test; TIER=full: the others)
@@ -38,14 +39,14 @@
 #   make test-walkthroughs  follow the README and the walkthroughs on that cluster (root)
 #   make soak-cluster      a scavenging job under random disruptions (root; DISRUPTIONS=50 SEED=1)
 #   make test-cluster-long  real Kueue and autoscalers, jobs that end badly, and diloco submit with a real registry (root; needs Go)
-#   make test-long         long simulations, more drawn scripts and kills, PyTorch 1.13, deep lint, the oldest chart upgrades, test-cluster-long, and cluster tests on Kubernetes 1.36 built from source (root)
+#   make test-long         long simulations, more drawn scripts and kills, PyTorch 1.13, deep lint, test-cluster-long, and cluster tests on Kubernetes 1.36 built from source (root)
 #   make test-install      tests/install/README.md, in clean Debian roots (root; ONLY="wheel arm64" selects rows)
-#   make test-upgrade      compatibility with earlier versions (ONLY="runs pytorch cluster", OLD=folder)
+#   make test-upgrade      the upgrade from the last release (root; ONLY="runs pytorch cluster", OLD=folder)
 #   make test-outcomes     whole drawn jobs with faults, judged by their exports, beside the last release (ONLY="absent-shard equal:3")
 #   make test-idioms       the idioms of well-known scripts, under DDP and in disturbed jobs (ONLY="plain: loaders:" or rows)
 #   make test-compat       load exported weights in transformers, and train with torchtitan, nanochat, DeepSpeed and Flax NNX
 #   make test-gpu          ordinary GPU scripts as jobs, judged by their exports (ONLY="bf16 graph")
-#   make sim               seeded simulations (SEEDS=100000)
+#   make sim               seeded simulations (SEEDS=100000 FIRST_SEED=1)
 #   make sim-selftest      check that the simulations find planted faults and cover every transition
 #   make fuzz              fuzz decoders and state machines (MINUTES=60 ONLY="wire job")
 #
@@ -69,8 +70,6 @@ SHELL := /bin/bash
 .DELETE_ON_ERROR:
 # Tests start hundreds of Python processes, which should not compile the same modules each time.
 unexport PYTHONDONTWRITEBYTECODE
-# The runners record no result of a test whose files have changed since this time.
-export TESTS_BEGAN := $(shell date +%s%N)
 
 SAN ?=
 DEBUG ?=
@@ -354,9 +353,9 @@ test:
 	@$(if $(filter test-full test-ci,$(MAKECMDGOALS)),:,tests/run_all.sh basic)
 test-full test-ci:
 	@tests/run_all.sh $(@:test-%=%)
-.PHONY: verdict test-idioms test-outcomes
-verdict:
-	@tests/verdict/verdict.py run $(ONLY)
+.PHONY: soak test-idioms test-outcomes
+soak:
+	@tests/soak.sh $(ONLY)
 durations:
 	@tests/integration/lib/durations.py record build
 
@@ -366,7 +365,6 @@ test-long: export UNIT_TIMEOUT_SECONDS := 7200
 test-long:
 	@$(MAKE) --no-print-directory sim sim-selftest test-cluster-long
 	@$(MAKE) --no-print-directory test-compat test-slurm demo-jax
-	@$(MAKE) --no-print-directory test-upgrade ONLY="$$(tests/compat/upgrade.sh long)"
 	@SEEDS=6:60 $(MAKE) --no-print-directory integration ONLY="python_frameworks pytorch"
 	@DURABLE_KILLS=200 $(MAKE) --no-print-directory integration ONLY=durable CASE=any_instant
 	@RESULTS_SEEDS=2000 $(MAKE) --no-print-directory integration ONLY=results_seeds
@@ -398,8 +396,9 @@ fuzz: $(call chosen,$(FUZZ_BIN))
 endif
 
 SEEDS ?= 100000
+FIRST_SEED ?= 1
 sim: $(BUILD)/unit/core_sim $(BUILD)/unit/failover_sim $(BUILD)/unit/controller_churn
-	@tests/sim/seeds.py --seeds $(SEEDS) --build $(BUILD)
+	@tests/sim/seeds.py --seeds $(SEEDS) --first $(FIRST_SEED) --build $(BUILD)
 sim-selftest:
 	@$(MAKE) --no-print-directory $$(tests/sim/selftest.py --build $(BUILD) --programs)
 	@tests/sim/selftest.py --build $(BUILD)
@@ -537,7 +536,7 @@ pictures:
 
 test-upgrade: all
 ifeq ($(OLD),)
-	@tests/deps.sh build test $(if $(filter cluster%,$(or $(ONLY),cluster)),demo cluster)
+	@tests/deps.sh build test $(if $(filter cluster,$(or $(ONLY),cluster)),demo cluster)
 	@tests/compat/upgrade.sh $(BUILD) $(ONLY)
 else
 	@release/test_upgrade.py "$(OLD)" $(BUILD)/bin

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Makes the files of a release, for `make release`. They come from the last commit, so the tree has to be clean.
+# Makes the files of a release: build.sh [--test]. They come from the last commit, so the tree has to be clean. With
+# --test, as in `make release`, that commit has to pass `make test-full` first.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 version=$(release/version.py)
@@ -9,7 +10,19 @@ fail() {
 }
 [ -z "$(git status --porcelain)" ] || fail "there are changes that are not committed: commit them, or put them aside"
 grep -q "^## $version\b" CHANGELOG.md || fail "CHANGELOG.md says nothing about $version: add a heading '## $version' and what a user notices"
-tests/verdict/verdict.py report || fail "not every test has passed on these files: run make verdict"
+
+if [ "${1:-}" = --test ]; then
+    commit=$(git rev-parse HEAD)
+    env -u MAKEFLAGS -u ONLY -u CASE -u TIER -u SAN -u DEBUG make test-full || fail "make test-full has failed"
+    # These cases cannot run under a sanitizer, on the test cluster's Kubernetes, or beside a real GPU.
+    expected="this sanitizer brings its own malloc|own gang scheduling needs|has NVIDIA's driver"
+    if grep -ahE '^ *SKIP' build/log/test-*.log | grep -vE "$expected"; then
+        fail "these cases were skipped: give the machine what they need, and start again"
+    fi
+    if [ "$(git rev-parse HEAD)" != "$commit" ] || [ -n "$(git status --porcelain)" ]; then
+        fail "the checkout has changed during the tests: start again"
+    fi
+fi
 
 out=build/release-files
 when=$(git log -1 --format=%cI)

@@ -1,6 +1,6 @@
 # Targets that install and package the project. Included by the top-level Makefile.
 
-.PHONY: stage-wheel release-tools release-images push test-install
+.PHONY: stage-wheel release-tools release-files release-images push test-install
 
 # The release build takes its compiler and libraries from release/packages.lock, and none from this machine.
 PORTABLE := release/python.sh release/portable.py
@@ -11,6 +11,9 @@ release-tools:
 	@tests/deps.sh wheel release
 
 release: release-tools
+	@release/build.sh --test
+
+release-files: release-tools
 	@release/build.sh
 
 wheel: release-tools

@@ -3,11 +3,8 @@
 # last two add to the steps of the first. Closes with "test: N passed, N failed, N skipped", which counts the cases of
 # the test steps, and any other step only if it fails.
 #
-# `verdict` is the runners' part of `make verdict`: `full` with the tests of the release build, and lint on record.
-# `fix` is their part for a small fix: `basic` with all seeds, and the tests that verdict.py has put into the plan.
-#
-# `ci` always runs the sanitizers, lint, the compatibility fixtures and one cluster test. ci/plan.py fills the rest of
-# CI_MINUTES with the other tests.
+# `full` is the gate of a release. `ci` has the sanitizers, lint, the fixtures and two cluster tests, and runs only the
+# first seeds of long simulations, as `make test` does.
 #
 # Cluster tests use Kubernetes' own timeouts, so nothing of equal priority runs beside them. The compiler, the static
 # analysis and the unit tests that use no clock fill the gaps at the lowest priority. A step's output goes to
@@ -17,23 +14,17 @@ cd "$(dirname "$0")/.." || exit 2
 tier=${1:-}
 steps=(pytorch build build-unit integration untimed unit)
 case $tier in
-    basic | fix) ;;
-    full) own_steps=(cluster integration-full) lint_steps=(lint-selftest lint) ;;
-    verdict) own_steps=(cluster integration-full integration-release) lint_steps=(lint-lacking) ;;
-    ci) own_steps=(cluster-job compatibility) lint_steps=(lint) ;;
-    *) echo "usage: run_all.sh basic|full|verdict|fix|ci" >&2 && exit 2 ;;
+    basic) ;;
+    full) lint_steps=(lint-selftest lint) steps+=(build-last-release cluster upgrade-cluster integration-full upgrade integration-release) ;;
+    ci) lint_steps=(lint) steps+=(cluster-ci fixtures fixture-cases) ;;
+    *) echo "usage: run_all.sh basic|full|ci" >&2 && exit 2 ;;
 esac
-if [ -v own_steps ]; then
-    steps+=(tools build-address build-sanitized "${own_steps[@]}" unit-address unit-thread)
-    steps+=(untimed-address untimed-thread "${lint_steps[@]}")
+if [ "$tier" != basic ]; then
+    steps+=(tools build-address build-sanitized unit-address unit-thread untimed-address untimed-thread "${lint_steps[@]}")
 fi
-# The last test must start early enough for its estimate to be off, and for the cluster to be taken down.
-deadline=$(($(date +%s) + ${CI_MINUTES:-55} * 60 - 120))
-[[ $tier == verdict || $tier == fix ]] || unset CHANGED
 PATH=$PATH:/usr/sbin:/sbin # Debian gives ordinary users no path to nginx and tc.
 
 run() { make --no-print-directory -j"$(nproc)" "$@"; }
-chosen() { awk -v kind="$1" '$1 == "run" && $2 == kind { print $3 }' build/log/test-plan.log | xargs; } # chosen KIND
 perform() {
     if [[ $1 == build* ]]; then
         # Huge pages spare the compiler many page faults.
@@ -46,19 +37,20 @@ perform() {
         tools) release/images/rclone.sh && tests/cluster/build_tools.sh ;;
         build) run all ;;
         build-address) run SAN=address all ;;
+        build-last-release) tests/compat/old_tree.sh "$(tests/compat/upgrade.sh last)" ;;
         build-unit) run unit-programs ;;
         build-sanitized) run SAN=address unit-programs && run SAN=thread unit-programs ;;
         integration) INTEGRATION_JOBS=${INTEGRATION_JOBS:-3} TIER=basic run integration ;;
         integration-full) INTEGRATION_JOBS=${INTEGRATION_JOBS:-4} TIER=full run integration ;;
         integration-release) INTEGRATION_JOBS=1 TIER=release run integration ;; # The first one builds for the second.
-        lint-lacking) tests/verdict/verdict.py fill lint ;;
         unit) UNIT_JOBS=${UNIT_JOBS:-4} run unit ;; # Many wait for timers.
         cluster) run test-cluster ;;
-        cluster-job) run test-cluster ONLY="$(tests/ci/plan.py always cluster)" ;;
-        compatibility) INTEGRATION_JOBS=3 TIER=full run integration ONLY="$(tests/ci/plan.py always integration)" ;;
-        cluster-chosen) run test-cluster ONLY="$(chosen cluster)" ;;
-        integration-chosen) INTEGRATION_JOBS=4 TIER=full run integration ONLY="$(chosen integration)" ;;
-        lint-chosen) run lint-selftest ;;
+        cluster-ci) run test-cluster ONLY="lifecycle stored_jobs" ;;
+        fixtures) INTEGRATION_JOBS=3 TIER=full run integration ONLY="stored_runs python_stored_optimizer interface" ;;
+        fixture-cases)
+            INTEGRATION_JOBS=3 TIER=full CASE="earlier stored_runs" run integration ONLY="lineage results bucket buffers" ;;
+        upgrade) run test-upgrade ONLY="runs pytorch" ;;
+        upgrade-cluster) run test-upgrade ONLY=cluster ;;
         unit-*) run SAN="${1#unit-}" unit ;;
         untimed*) # At the lowest priority, a program may stand still for most of the run.
             UNIT_PART=untimed UNIT_TIMEOUT_SECONDS=${UNIT_TIMEOUT_SECONDS:-5400} run SAN="$(cut -s -d - -f 2 <<< "$1")" unit ;;
@@ -79,15 +71,7 @@ in_order() { # in_order STEP...
         echo "== $step: $result, from $start, $(cat "build/log/test-$step.time")" | tee "build/log/test-$step.end"
     done
 }
-run_plan() {
-    for kind in lint cluster integration; do
-        if [ -n "$(chosen $kind)" ]; then
-            steps+=("$kind-chosen")
-            in_order "$kind-chosen"
-        fi
-    done
-}
-export -f run chosen perform in_order
+export -f run perform in_order
 
 # A lane is a session of its own. Linux shares CPUs between sessions first, so its autogroup gets the priority too.
 lane() { # lane NICENESS STEP...: runs the steps in the background
@@ -97,11 +81,11 @@ trap 'for id in $(jobs -p); do kill -- "-$id" 2> /dev/null; done' EXIT
 trap 'exit 130' INT TERM
 
 mkdir -p build/log
-rm -f build/log/test-*.end
+rm -f build/log/test-*.{end,log}
 echo "== the output of running steps is in build/log/test-STEP.log"
 tests/deps.sh build wheel || exit 1
-if [ ! -v own_steps ]; then
-    [ "$tier" = fix ] || export TIER=basic
+[ "$tier" = full ] || export TIER=basic
+if [ "$tier" = basic ]; then
     lane 0 pytorch
     tests/deps.sh demo test || exit 1
     in_order build
@@ -122,7 +106,13 @@ else
     lane 19 build-unit build-sanitized untimed untimed-address untimed-thread
     unit_programs=$!
     lane 19 "${lint_steps[@]}" # lint comes last because it can use all CPUs.
-    in_order "${own_steps[0]}" integration "${own_steps[@]:1}"
+    if [ "$tier" = ci ]; then
+        in_order cluster-ci integration fixtures fixture-cases
+    else
+        in_order build-last-release cluster upgrade-cluster integration integration-full
+        lane 0 upgrade
+        in_order integration-release
+    fi
     wait "$unit_programs"
     export UNIT_PART=timed
     lane 0 unit-address # Many unit tests wait for timers, so two stages together fill the CPUs.
@@ -130,20 +120,11 @@ else
     unset UNIT_PART
 fi
 wait
-[ "$tier" != fix ] || { tests/deps.sh && in_order tools && run_plan; }
-[[ $tier != verdict && $tier != fix ]] || exit 0 # verdict.py reports.
-if [ "$tier" = ci ]; then
-    echo "== the fixed steps took $((SECONDS / 60)) min $((SECONDS % 60)) s"
-    tests/ci/plan.py fill $((deadline - $(date +%s))) > build/log/test-plan.log || exit 1
-    grep -v '^LEFT OUT' build/log/test-plan.log
-    TEST_DEADLINE=$deadline run_plan
-    grep '^LEFT OUT' build/log/test-plan.log
-fi
 
 echo "== all of it took $((SECONDS / 60)) min $((SECONDS % 60)) s"
 passed=0 failed=0 skipped=0 failed_logs=()
 for step in "${steps[@]}"; do
-    grep -ahE '^ *(SKIP|LEFT OUT)' "build/log/test-$step.log" | cut -c 1-400
+    grep -ahE '^ *SKIP' "build/log/test-$step.log" | cut -c 1-400
 done
 for step in "${steps[@]}"; do
     read -r ok bad left_out < <(sed -nE 's/^[a-z-]+: ([0-9]+) passed, ([0-9]+) failed(, ([0-9]+) skipped)?$/\1 \2 \4/p' \

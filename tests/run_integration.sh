@@ -5,9 +5,7 @@
 # what it claims held. One that fails is shown with what it said and how to run it again. Closes with
 # "integration: N passed, N failed, N skipped", which counts cases.
 #   CASE=WORD              runs only the tests of a file whose names hold the word
-#   CHANGED=1              leaves out a file whose recorded result stands (verdict/record.py)
 #   TIER=basic, full or release   runs only the cases of that tier (integration/tiers.txt)
-#   TEST_DEADLINE=TIME     runs the files in the given order, and leaves out the cases that would end after that time
 #   TEST_SECONDS=N         replaces the timeout of each case (integration/lib/durations.py)
 #   INTEGRATION_JOBS=2     runs so many files at a time; they wait more than they compute
 set -u
@@ -18,8 +16,6 @@ mkdir -p "$build/log"
 results=$(mktemp -d)
 export results
 trap 'rm -rf "$results"' EXIT
-# shellcheck source=tests/verdict/runner.sh
-. "$(dirname "$0")/verdict/runner.sh"
 # Idle threads of OpenMP and OpenBLAS would spin, and take the CPUs from other tests.
 export OMP_WAIT_POLICY=passive OPENBLAS_THREAD_TIMEOUT=4
 
@@ -30,9 +26,6 @@ if [ -n "${TIER:-}" ]; then
     mapfile -t tests < <(printf %s "$chosen")
     set -- "${tests[@]}"
 fi
-begin integration "$build" "$@" || exit 1
-files=$(($# - unchanged))
-set -- "${to_run[@]}"
 
 if [[ " $*" == *"/test_python_"* ]]; then
     pytorch=$("$(dirname "$0")/pytorch.sh") || { echo "integration: no PyTorch 2 for test_python_*: see tests/pytorch.sh"; exit 1; }
@@ -53,11 +46,6 @@ run_one() {
         *.py) runner=(/usr/bin/python3 "$test") ;;
         *) runner=(bash "$test") ;;
     esac
-    if [ -n "${TEST_DEADLINE:-}" ] && [ "$(date +%s)" -ge "$TEST_DEADLINE" ]; then
-        echo "  LEFT OUT $name"
-        echo "0 0 0" > "$results/counts-$name"
-        return
-    fi
     start=$(date +%s%N)
     { time timeout --kill-after=10 "$(awk -v name="$name" '$1 == name { print $2 }' "$results/limits")" \
         "${runner[@]}" --build "$build" > "$log" 2>&1 < /dev/null; } 2> "$results/cpu-$name"
@@ -71,10 +59,9 @@ run_one() {
     if grep -aqE '(ERROR|WARNING): [A-Za-z]+Sanitizer|Sanitizer:DEADLYSIGNAL|:[0-9]+: runtime error: ' "$log"; then
         status=sanitizer
     fi
-    ended "$test" "$status" "$took" "$log" | record note
     if [ "$status" = 0 ]; then
         printf '  ok   %-28s %6d ms  %-16s %s\n' "$name" "$took" "$(cat "$results/cpu-$name")" "$(tail -n 1 "$log")"
-        sed -nE "s/^(SKIP|LEFT OUT) /  \\1 $name, /p" "$log"
+        sed -n "s/^SKIP /  SKIP $name, /p" "$log"
         echo "${counts:-1 0 0}" > "$results/counts-$name"
     else
         printf '  FAIL %s (again: make integration ONLY=%s, and CASE=NAME for one test; log: %s)\n%s\n' "$name" "${name#test_}" \
@@ -92,13 +79,12 @@ longest_first() { # longest_first TEST...: so that no long one is left over for 
         echo "$(awk -v name="$name" '$1 == name { print $2 }' "$results/limits") $test"
     done | sort -k 1,1nr -k 2 | cut -d ' ' -f 2-
 }
-if [ -n "${TEST_DEADLINE:-}" ]; then printf '%s\n' "$@"; else longest_first "$@"; fi |
-    xargs -r -P "${INTEGRATION_JOBS:-2}" -I{} bash -c 'run_one "$1"' run_one {}
+longest_first "$@" | xargs -r -P "${INTEGRATION_JOBS:-2}" -I{} bash -c 'run_one "$1"' run_one {}
 # A file that left no counts has failed.
-find "$results" -name 'counts-*' -exec cat {} + | awk -v files="$files" -v unchanged="$unchanged" '
+find "$results" -name 'counts-*' -exec cat {} + | awk -v files=$# '
     { passed += $1; failed += $2; skipped += $3 }
     END {
         failed += files - NR
         printf "integration: %d passed, %d failed, %d skipped\n", passed, failed, skipped
-        exit failed > 0 || files + unchanged == 0
+        exit failed > 0 || files == 0
     }'

@@ -5,7 +5,6 @@
 # only once. Each case has a timeout (integration/lib/durations.py). Closes with
 # "unit: N passed, N failed, N skipped", which counts cases.
 #   CASE=WORD       runs only the cases whose names hold the word (unit.h)
-#   CHANGED=1       leaves out a program whose recorded result stands (verdict/record.py)
 #   TIER=basic      runs only the first seeds of long simulations (unit.h)
 #   UNIT_JOBS=2     runs so many programs at a time
 #   UNIT_PART=timed or untimed   runs only the programs that use a clock or a timeout, or only the others
@@ -16,9 +15,7 @@ export log_folder=$build/log
 mkdir -p "$log_folder"
 results=$(mktemp -d)
 export results
-# shellcheck source=tests/verdict/runner.sh
-. "$(dirname "$0")/verdict/runner.sh"
-trap '[ ! -e "$results/ended" ] || record note < "$results/ended"; rm -rf "$results"' EXIT
+trap 'rm -rf "$results"' EXIT
 
 part_of() { # part_of PROGRAM: prints "timed" if it imports a clock or a timeout, or serves sockets, else "untimed"
     local timed='p?poll|epoll_p?wait|select|[a-z_]*sleep|alarm|clock_gettime|gettimeofday|time\b|timerfd_|[a-z_]*timed|listen|lws_|curl_multi'
@@ -49,7 +46,6 @@ run_one() {
     status=$?
     read -r user system < <(tail -n 1 "$results/cpu-$name")
     took=$((($(date +%s%N) - start) / 1000000))
-    ended "$program" "$status" "$took" "$log" >> "$results/ended"
     if [ "$status" -eq 0 ]; then
         printf '  ok   %-28s %8s asserts %6d ms\n' "$name" "$(awk '$1 == "asserts" { print $2 }' "$log")" "$took"
         sed -n "s/^SKIP /  SKIP $name, /p" "$log"
@@ -73,19 +69,17 @@ export -f run_one
 
 /usr/bin/python3 -I "$(dirname "$0")/integration/lib/durations.py" limits "unit${SAN:+-$SAN}" "$@" > "$results/limits" || exit 1
 
-begin unit "$build" "$@" || exit 1
-
 # The longest go first, so that none is left over for the end.
-mapfile -t programs < <(for program in "${to_run[@]}"; do
+mapfile -t programs < <(for program; do
     echo "$(cut -d ' ' -f 1 "$log_folder/unit-$(basename "$program").passed" 2> /dev/null || echo 10000) $program"
 done | sort -k 1,1nr -k 2 | cut -d ' ' -f 2-)
 [ ${#programs[@]} -eq 0 ] ||
     printf '%s\0' "${programs[@]}" | xargs -0 -P "${UNIT_JOBS:-2}" -I{} bash -c 'run_one "$1"' run_one {}
 # A program that left no counts has failed.
-find "$results" -name 'counts-*' -exec cat {} + | awk -v programs=$(($# - unchanged)) -v unchanged="$unchanged" '
+find "$results" -name 'counts-*' -exec cat {} + | awk -v programs=$# '
     { passed += $1; failed += $2; skipped += $3 }
     END {
         failed += programs - NR
         printf "unit: %d passed, %d failed, %d skipped\n", passed, failed, skipped
-        exit failed > 0 || programs + unchanged == 0
+        exit failed > 0 || programs == 0
     }'

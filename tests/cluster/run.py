@@ -8,7 +8,7 @@ then left out. A cluster that was brought up by hand (cluster.py up) is used and
 
 A test is a program that exits 0 only when what it claims held. After the tests the logs of every container that ran
 are searched for reports of sanitizers. Closes with "cluster: N passed, N failed, N skipped"; a test skips a scenario by
-printing a line that begins with "NOT RUN". CHANGED, TEST_SECONDS and TEST_DEADLINE are as in run_integration.sh.
+printing a line that begins with "NOT RUN". TEST_SECONDS is as in run_integration.sh.
 
 Tests run side by side, each with its own operator and namespaces, except as ALONE and CHANGE_NODES say.
 """
@@ -31,12 +31,9 @@ from lib.settings import HERE, KUBECONFIG, ROOT, STATE, fail, say, tools  # noqa
 import durations  # noqa: E402
 from patience import Patience  # noqa: E402
 
-sys.path.append(str(ROOT / "tests" / "verdict"))
-import record  # noqa: E402
-
 IMAGES = ("diloco-operator", "diloco-syncer", "diloco-worker")
 # These install the whole chart, or controllers or firewall rules that act on every namespace.
-ALONE = {"test_firewall", "test_lifecycle", "test_helm_upgrade", "test_helm_failover", "test_helm_trial", "test_helm_halt",
+ALONE = {"test_firewall", "test_lifecycle", "test_helm_upgrade", "test_helm_trial", "test_helm_halt", "stored_job",
          "soak", "long_addons",
          "long_autoscalers", "long_placement", "long_sharing", "long_sizing",
          "long_submit", "long_volcano", "long_walkthroughs", "long_zones", "released_images"}
@@ -47,8 +44,6 @@ OTHERS_AT_ONCE = 3
 INTERRUPTED = threading.Event()
 REPORT = re.compile(r"ERROR: (?:Address|Leak|Thread)Sanitizer|runtime error: |AddressSanitizer:DEADLYSIGNAL")
 SKIPPED = []  # The scenarios that tests have left out.
-RECORD = record.Run()
-RECORDED = {}  # The results of this run, by the tests' paths.
 REPORT_LINES = 25  # Enough for the stacks of the access and the free.
 
 
@@ -69,19 +64,9 @@ def sanitizer_reports(logs):
             yield "\n    ".join([f"{log.name}:", *text[match.start():].splitlines()[:REPORT_LINES]])
 
 
-def note(test, held, took, log):
-    """The containers' logs are searched now as well, since the run may never reach its end."""
-    held = held and not any(sanitizer_reports(container_logs()))
-    RECORDED[str(test)] = record.result_of(held, took, log)
-    RECORD.note({str(test): RECORDED[str(test)]})
-
-
 def run_test(test, log_dir, environment):
-    """Whether it held, or None if it was left out; its output goes to a log of its own and is shown when it did not."""
+    """Whether it held; its output goes to a log of its own and is shown when it did not."""
     name = test.stem.removeprefix("test_")
-    if not durations.fits("cluster", name):
-        print(f"  LEFT OUT cluster/{test.stem}", flush=True)
-        return None
     if INTERRUPTED.is_set():
         return False
     log = log_dir / f"{test.stem}.log"
@@ -104,8 +89,6 @@ def run_test(test, log_dir, environment):
     took = time.monotonic() - started
     has_report = any(REPORT.search(line) for line in lines)
     held = code == 0 and bool(lines) and not has_report
-    if not INTERRUPTED.is_set() and code != -signal.SIGTERM:
-        note(test, held, took, log)
     if held:
         (log_dir / f"{test.stem}.passed").write_text(f"{took:.1f} {cpu:.1f}")
         print(f"  ok   {test.stem:<28} {took:6.1f} s  {lines[-1]}", flush=True)
@@ -123,8 +106,8 @@ def run_tests(tests, log_dir, environment):
     """Whether each one held."""
     results = [run_test(test, log_dir, environment) for test in tests if test.stem in ALONE]
     rest = [test for test in tests if test.stem not in ALONE]
-    if not os.environ.get("TEST_DEADLINE"):  # The longest go first, so that none is left over for the end.
-        rest.sort(key=lambda test: -durations.expected("cluster", test.stem.removeprefix("test_")).wall)
+    # The longest go first, so that none is left over for the end.
+    rest.sort(key=lambda test: -durations.expected("cluster", test.stem.removeprefix("test_")).wall)
     if not rest:
         return results
     lane = concurrent.futures.ThreadPoolExecutor
@@ -155,11 +138,6 @@ def search_logs(log_dir, whole):
     return not reports and (all(counts.values()) or not whole)
 
 
-def fail_all():
-    """A fault that shows only after the tests may come from any of them."""
-    RECORD.note({path: result._replace(passed=False) for path, result in RECORDED.items()})
-
-
 def run_all(tests, build, log_dir, own, environment):
     """How many tests passed and failed; the cluster that they needed is up in between only."""
     started_here = False
@@ -184,7 +162,6 @@ def run_all(tests, build, log_dir, own, environment):
                 passed += 1
             else:
                 failed += 1
-                fail_all()
     finally:
         if started_here:
             shutil.copytree(STATE / "logs", log_dir / "daemons", dirs_exist_ok=True)
@@ -193,7 +170,6 @@ def run_all(tests, build, log_dir, own, environment):
                 passed += 1  # Nothing is left behind: processes, mounts, namespaces, links, chains, cgroups.
             else:
                 failed += 1
-                fail_all()
     return passed, failed
 
 
@@ -210,16 +186,11 @@ def main():
     # Checks of leaks are the unit tests' matter; here they would double the time of the many short `diloco check`.
     environment = {"ASAN_OPTIONS": "detect_leaks=0", **os.environ}
     signal.signal(signal.SIGTERM, lambda *_: (INTERRUPTED.set(), sys.exit(143)))
-    states = RECORD.begin("cluster", build, [str(test) for test in tests])
-    unchanged, failed_before = record.tell_standing(states)
-    passed = failed = 0
-    if tests := [test for test in tests if states[str(test)] == "run"]:
-        subprocess.run([HERE / "build_tools.sh"], check=True)
-        with cluster.tests_locked() if own else contextlib.nullcontext():
-            passed, failed = run_all(tests, build, log_dir, own, environment)
-    failed += failed_before
+    subprocess.run([HERE / "build_tools.sh"], check=True)
+    with cluster.tests_locked() if own else contextlib.nullcontext():
+        passed, failed = run_all(tests, build, log_dir, own, environment)
     print(f"cluster: {passed} passed, {failed} failed, {len(SKIPPED)} skipped")
-    sys.exit(0 if failed == 0 and passed + unchanged > 0 else 1)
+    sys.exit(0 if failed == 0 and passed > 0 else 1)
 
 
 if __name__ == "__main__":

@@ -3,10 +3,10 @@
 import contextlib
 import os
 import pathlib
+import shutil
 import subprocess
 import sys
 import tempfile
-import time
 
 HERE = pathlib.Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE))
@@ -32,7 +32,7 @@ def suite(listed="", **files):
 
 def run(folder, runner="integration", **settings):
     """Returns whether the runner passed, and its output."""
-    environment = {**os.environ, **dict.fromkeys(("CASE", "TIER", "TEST_DEADLINE"), ""), **settings}
+    environment = {**os.environ, **dict.fromkeys(("CASE", "TIER"), ""), **settings}
     done = subprocess.run([HERE.parent / f"run_{runner}.sh", folder, *sorted(folder.glob("test_*"))], cwd=folder,
                           env=environment, capture_output=True, text=True, check=False)
     return done.returncode == 0, done.stdout + done.stderr
@@ -94,12 +94,33 @@ def test_a_case_that_hangs_fails_alone(build):
         check(not passed and "(status 137) in case waits for good" in output, output)
 
 
-def test_cases_that_would_end_after_the_deadline_are_named(build):
-    with suite(a={"one": "assert False"}) as folder:
-        for seconds, line in ((-1, "LEFT OUT test_a\n"), (59, "LEFT OUT test_a, test_one\n")):
-            passed, output = run(folder, TEST_DEADLINE=str(int(time.time()) + seconds))
-            check(passed and line in output and output.endswith("0 passed, 0 failed, 0 skipped\n"), output)
-        check(not run(folder, TEST_DEADLINE=str(int(time.time()) + 3600))[0], "a case that fits is left out")
+def test_the_soak_runs_the_named_parts_and_names_its_failures(build):
+    scripts = {"tests/deps.sh": "", "tests/bench/gates.py": "echo start traffic",
+               "bin/make": 'echo "$*" >> made; case "$*" in *ONLY=3/12 | *ONLY=start) exit 1 ;; esac'}
+    with suite() as folder:
+        for name, text in scripts.items():
+            (folder / name).parent.mkdir(parents=True, exist_ok=True)
+            (folder / name).write_text(f"#!/bin/sh\n{text}\n")
+            (folder / name).chmod(0o755)
+        shutil.copy(HERE.parent / "soak.sh", folder / "tests")
+
+        def soak(*parts):
+            """Returns the exit code, the output, and the calls of make after the build."""
+            (folder / "made").write_text("")
+            done = subprocess.run([folder / "tests/soak.sh", *parts], capture_output=True, text=True, check=False,
+                                  env={**os.environ, "PATH": f"{folder}/bin:{os.environ['PATH']}"})
+            calls = [line.split()[2:] for line in (folder / "made").read_text().splitlines()[1:]]
+            return done.returncode, done.stdout + done.stderr, calls
+
+        code, output, calls = soak()
+        ending = 'again: make soak ONLY="idioms/3 goals/start"\nsoak: 26 passed, 2 failed\n'
+        check(code == 1 and len(calls) == 28 and output.endswith(ending), output)
+        code, output, calls = soak("goals/traffic", "outcomes/1")
+        check(code == 0 and calls == [["test-outcomes", "ONLY=1/10"], ["bench-goals", "ONLY=traffic"]], (output, calls))
+        code, output, calls = soak("simulations")
+        check(code == 0 and [call[0] for call in calls] == ["sim", "sim-selftest"], (output, calls))
+        code, output, calls = soak("fuzzing", "idiom")
+        check(code == 2 and not calls and "no part is called 'idiom'" in output, output)
 
 
 if __name__ == "__main__":

@@ -58,14 +58,6 @@ def run(test, build, file):
     return "passed"
 
 
-def outcome(test, build, file):
-    """As `run`, but observes TEST_DEADLINE."""
-    if not durations.fits("integration", durations.case_name(file, test.__name__)):
-        print(f"LEFT OUT {test.__name__}", flush=True)
-        return "left out"
-    return run(test, build, file)
-
-
 def main(tests):
     """Runs the cases whose names contain a word of the command line or of CASE (default: all): PROGRAM --build DIR
     [WORD...]. TIER=basic or TIER=full runs only the cases of that tier."""
@@ -86,7 +78,7 @@ def main(tests):
     if tier := os.environ.pop("TIER", ""):
         names = tiers.select(file, tier, names)
     names = [name for name in names if not words or any(word in name for word in words)]
-    results += [outcome(test, build, file) for test in tests if test.__name__ in names]
+    results += [run(test, build, file) for test in tests if test.__name__ in names]
     gc.unfreeze()
     if not results:
         print(f"no test is called {' or '.join(words)}; there are: {' '.join(test.__name__ for test in tests)}")

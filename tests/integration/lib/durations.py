@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""The recorded durations of the tests (tests/durations.txt), and the timeouts and the deadline that follow from them.
+"""The recorded durations of the tests (tests/durations.txt), and the timeouts that follow from them.
 
     durations.py limits KIND PATH...  prints the name and the timeout in seconds of unit programs or integration files
     durations.py quick PATH...        prints those of the unit programs that `make test-quick` runs
@@ -12,7 +12,6 @@ import os
 import pathlib
 import re
 import sys
-import time
 import typing
 
 FILE = pathlib.Path(__file__).resolve().parents[2] / "durations.txt"
@@ -20,7 +19,7 @@ HEADER = "# KIND NAME SECONDS CPU-SECONDS in `make test-full` on two cores. `mak
 FACTOR = 3  # A test may take this many times its recorded duration.
 SHORTEST_LIMIT = 120
 UNRECORDED_LIMIT = 1200
-QUICK_CPU_SECONDS = 10
+QUICK_CPU_SECONDS = 3
 UNIT_KINDS = {"release": "unit", "san-address": "unit-address", "san-thread": "unit-thread"}
 CASE_LINE = re.compile(r"^ok   test_(\w+) \(([\d.]+) s, CPU ([\d.]+) s\)$", re.M)
 
@@ -61,12 +60,6 @@ def file_limit(name):
     """The timeout of a whole integration test file, for a hang that a case's own timeout cannot interrupt."""
     seconds = sum(duration.wall for (_, case), duration in recorded().items() if case.startswith(f"{name}:"))
     return limit("integration", name) + FACTOR * seconds
-
-
-def fits(kind, name):
-    """Whether the test should end before TEST_DEADLINE (seconds since 1970), if there is one."""
-    deadline = os.environ.get("TEST_DEADLINE")
-    return not deadline or time.time() + expected(kind, name).wall <= float(deadline)
 
 
 def measured(build):

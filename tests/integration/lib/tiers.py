@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 """Divides the integration cases between `make test` (tier "basic") and `make test-full` (tier "full") by tiers.txt.
-Those that need the release build run only in `make verdict` (tier "release").
+Those that need the release build are a further step of `make test-full` (tier "release").
 
     tiers.py check FOLDER       fails if FOLDER/tiers.txt names a file or case that does not exist
     tiers.py TIER FILE...       prints the files that have a case in the tier
