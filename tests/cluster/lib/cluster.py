@@ -3,6 +3,7 @@ import contextlib
 import fcntl
 import json
 import os
+import pathlib
 import shutil
 import signal
 import socket
@@ -62,6 +63,12 @@ def has_gang_scheduling(bin_dir):
     """Whether this Kubernetes has its own gang scheduling with PodGroups, which is alpha in 1.36."""
     version = subprocess.run([bin_dir / "kube-apiserver", "--version"], capture_output=True, text=True, check=True)
     return int(version.stdout.split(".")[1]) >= 36
+
+
+def etcd_url():
+    """Where the running cluster's etcd listens for clients."""
+    words = pathlib.Path(f"/proc/{daemons.pid('etcd')}/cmdline").read_text().split("\0")
+    return words[words.index("--listen-client-urls") + 1]
 
 
 def start_control_plane(bin_dir, port):
