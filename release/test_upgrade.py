@@ -14,7 +14,6 @@ from stored_run import call, commits, query, state
 
 PACE = ("--step-seconds", "0.02")
 LOSS_MAX = 1.5  # An untrained model has 5.5.
-REFUSED = 3
 
 
 def ensemble_of(programs):
@@ -71,28 +70,14 @@ def train_mixed(syncer, first, second, new):
         return check_result(new, folder)
 
 
-def refuse_learner(old, new):
-    with ensemble_of(new) as ensemble:
-        ensemble.start_syncers()
-        ensemble.bin = old
-        ensemble.start_learner(0)
-        ensemble.wait_exit("learner-0", 60, code=REFUSED)
-        check("protocol version" in ensemble.log("learner-0"), "the refusal does not name the protocol version")
-        return "refused with the reason"
-
-
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("old", type=Path, help="folder with the old programs, such as bin/ of a release")
     parser.add_argument("new", type=Path, help="folder with the new programs")
-    parser.add_argument("--learners-refused", action="store_true", help="the old programs predate protocol 6")
     arguments = parser.parse_args()
     old, new = arguments.old.resolve(), arguments.new.resolve()
     print(f"upgrade from {old}")
     print(f"  killed run: {resume_killed_run(old, new)}", flush=True)
-    if arguments.learners_refused:
-        print(f"  old learner: {refuse_learner(old, new)}")
-        return
     print(f"  new syncer, a new learner joins an old one: {train_mixed(new, old, new, new)}", flush=True)
     print(f"  new syncer, an old learner joins a new one: {train_mixed(new, new, old, new)}", flush=True)
     print(f"  old syncer, a new learner joins an old one: {train_mixed(old, old, new, new)}")

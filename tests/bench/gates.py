@@ -11,7 +11,6 @@ import argparse
 import json
 import os
 import pathlib
-import re
 import statistics
 import subprocess
 import sys
@@ -65,8 +64,7 @@ def run_once(name: str, tree: pathlib.Path, build: pathlib.Path) -> Figures:
 
 
 def run_last_release(name: str) -> Figures:
-    commits = re.findall(r"^releases=\((.*?)\)", (ROOT / "tests/compat/upgrade.sh").read_text(encoding="utf-8"), re.M)
-    tree = pathlib.Path(output("tests/compat/old_tree.sh", commits[0].split()[-1]))
+    tree = pathlib.Path(output("tests/compat/old_tree.sh", output("tests/compat/upgrade.sh", "last")))
     return run_once(name, tree, tree / "build/release")
 
 

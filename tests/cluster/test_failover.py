@@ -7,16 +7,23 @@ import contextlib
 import json
 import os
 import pathlib
+import re
+import shlex
+import shutil
 import sqlite3
+import subprocess
 import sys
+import tempfile
 import time
 from typing import Any
 
 sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
-from lib import kube
+from lib import kube, nodes, trainer
 from lib.kube import Namespace, Release, check, uid, wait
 from lib.settings import NODES, ROOT, VOLUMES_DIR
+from test_storage import BUILD
 
+READER = ROOT / "docs" / "examples" / "read_claim.yaml"
 SHARDS = {"one": 1, "two": 2}
 CALM = "calm"
 LEARNERS, STEPS, STEP_TOKENS, STEP_SECONDS = 2, 1000, 128, 0.15
@@ -119,6 +126,27 @@ def report(figures: dict[str, float]) -> None:
           f"{figures} are beyond {limits}")
 
 
+def read_as_documented(namespace: Namespace, name: str, tape: pathlib.Path | None) -> None:
+    """Runs the commands of the manual's example on the claim that the lost syncer has left."""
+    text = READER.read_text(encoding="utf-8")
+    with tempfile.TemporaryDirectory() as folder:
+        layer, archive = trainer.build_oci.Layer(), pathlib.Path(folder) / "reader.tar"
+        for program in map(shutil.which, ("tar", "sleep")):
+            for path in (program, *trainer.build_oci.libraries(program)):
+                layer.file(path, path)
+        trainer.build_oci.write_image(archive, re.findall(r"image: (\S+)", text)[0],
+                                      [trainer.build_oci.Packed(layer, "tar")], [], user="0:0")
+        nodes.import_image(archive)
+        (pathlib.Path(folder) / READER.name).write_text(text.replace("JOB", name), encoding="utf-8")
+        for program, *words in map(shlex.split, re.findall(r"^#   (\S.*)", text, re.M)):
+            kubectl = [kube.tools() / program, "-n", namespace.name]
+            command = kubectl if program == "kubectl" else [BUILD.resolve() / "bin" / program]
+            subprocess.run([*command, *words], cwd=folder, check=True, timeout=kube.stretched(120))
+        versions = "SELECT group_concat(hash) FROM commits"
+        check(query(pathlib.Path(folder) / "copy" / "tape.db", versions) == query(tape, versions), "the copy differs")
+        check(list(pathlib.Path(folder).glob("weights/*.safetensors")), "the export has no weights")
+
+
 def a_lost_syncer_node_needs_nobody() -> None:
     check(kube.OWN_CLUSTER, "needs a node that it may freeze and volumes that it can read")
     with Release.serving("failover"), Namespace("failover", all_nodes=True) as namespace:
@@ -130,6 +158,7 @@ def a_lost_syncer_node_needs_nobody() -> None:
                 if pod["spec"]["nodeName"] == NODES[1]]
         check({name for name, _ in lost} == set(SHARDS), f"not every job has a syncer on {NODES[1]}")
         learners = {uid(pod): 0 for name in SHARDS for pod in namespace.learners(name).values()}
+        lost_tape = tape_of(namespace, "one", 0)
 
         frozen = time.time()
         with kube.node_stopped():
@@ -155,6 +184,7 @@ def a_lost_syncer_node_needs_nobody() -> None:
             template = namespace.get("statefulset", f"{name}-syncer")["spec"]["template"]
             terms = [int(term) for term in template["metadata"]["annotations"]["diloco.dev/terms"].split(",")]
             check(sum(terms) == sum(job == name for job, _ in lost), f"{name} has the terms {terms}")
+        read_as_documented(namespace, "one", lost_tape)
         report({"failover_seconds": max(seconds),
                 "failover_work_kept": min(results[name]["kept"] for name in SHARDS),
                 "failover_loss": max(results[name]["loss"] for name in SHARDS) / results[CALM]["loss"]})

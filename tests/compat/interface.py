@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 """Describe a version's public interface as facts that later versions must keep.
 
-    tests/compat/interface.py TREE BUILD > tests/compat/interfaces/NAME.txt
+    tests/compat/interface.py TREE BUILD > tests/compat/interface.txt
 
 Each line of a snapshot is `SUBJECT = JSON`. A later version may add subjects, properties and list items, widen bounds,
 and require less.

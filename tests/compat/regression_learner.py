@@ -1,8 +1,7 @@
-"""A training script written against the oldest supported Python API: regression_learner.py KIND.
+"""A training script that test_mixed_pytorch.py runs with the old and the new package: regression_learner.py KIND.
 
-KIND is plain, batchnorm or named for the model's buffers, or seeded or stream for another loader. Streams need the
-package of commit 66740dd. test_mixed_pytorch.py runs it with the old and the new package. Its last line reports the
-result as JSON.
+KIND is batchnorm for a model with buffers, or seeded or stream for another loader. Its last line reports the result as
+JSON.
 """
 import json
 import sys
@@ -23,7 +22,7 @@ torch.set_num_threads(1)
 torch.manual_seed(0)
 inputs = torch.randn(4096, 8)
 targets = inputs @ torch.randn(8, 1)
-norm = nn.BatchNorm1d(16) if sys.argv[1] in ("batchnorm", "named") else nn.Identity()
+norm = nn.BatchNorm1d(16) if sys.argv[1] == "batchnorm" else nn.Identity()
 model = nn.Sequential(nn.Linear(8, 16), norm, nn.Linear(16, 1))
 dataset = TensorDataset(inputs, targets)
 if sys.argv[1] == "stream":
@@ -33,9 +32,8 @@ elif sys.argv[1] == "seeded":
 else:
     loader = DataLoader(dataset, batch_size=32, shuffle=True)
 optimizer = torch.optim.AdamW(model.parameters(), lr=0.005)
-buffers = ["1.running_mean"] if sys.argv[1] == "named" else []
 
-with diloco.Learner(model, data=loader, optimizer=optimizer, buffers=buffers) as learner:
+with diloco.Learner(model, data=loader, optimizer=optimizer) as learner:
     assert learner.in_job
     while learner.ended is None:
         for x, y in loader:

@@ -2,7 +2,6 @@
 settings, and no committed round is lost while its pods are replaced one by one. Run by upgrade.sh."""
 import json
 import os
-import re
 import sys
 from pathlib import Path
 
@@ -14,15 +13,13 @@ from lib.walkthrough import Page
 from stored_run import CURRENT, check_kept, commits, query, schema
 
 OLD_TREE = Path(os.environ["OLD_TREE"])
-OLD_CHART = (OLD_TREE / "helm" / "diloco" / "Chart.yaml").read_text()
-OLD_VERSION = tuple(map(int, re.search(r"(?m)^version: (\d+)\.(\d+)", OLD_CHART).groups()))
 JOB = "first"
 SYNCER = f"{JOB}-syncer-0"
 
 
 class OldRelease(Release):
     def install(self):
-        for archive in (OLD_TREE / "build" / "old-images").glob("*.tar"):
+        for archive in (OLD_TREE / "build" / "release" / "images").glob("*.tar"):
             nodes.import_image(archive)
         values = [f"--set={key}={value}" for key, value in (self.values | {"images.tag": "old"}).items()]
         kube.helm("install", self.name, OLD_TREE / "helm" / "diloco", "-n", self.namespace, "--create-namespace",
@@ -105,7 +102,7 @@ def upgrade_under_a_running_job():
 
 
 def a_job_keeps_its_maximum_and_its_sized_syncers():
-    """Its pool asks for more learners than the default before 0.7.0 allows. They select no node, so cost nothing."""
+    """Its pool asks for more learners than the usual maximum. They select no node, so cost nothing."""
     nowhere = {"spec": {"nodeSelector": {"diloco.test/nowhere": "true"}}}
     pools = [{"name": "spare", "replicas": 0, "scavenge": {"max": 40}, "template": nowhere},
              {"name": "steady", "replicas": 1, "template": kube.pod_template()}]
@@ -133,8 +130,7 @@ def a_job_keeps_its_maximum_and_its_sized_syncers():
         seen = rounds()
         wait("more rounds", 300, lambda: rounds() > seen + 4)
         check(running() == pods, "the upgrade restarted a pod")
-        check(maximum() == before == (16 if OLD_VERSION < (0, 7) else 41),
-              f"learners.max went from {before} to {maximum()}")
+        check(maximum() == before == 41, f"learners.max went from {before} to {maximum()}")
 
 
 def a_pinned_syncer_image_still_exports():

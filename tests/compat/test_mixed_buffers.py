@@ -1,7 +1,5 @@
 #!/usr/bin/env python3
-"""Learners, relays and syncers of $OLD_TREE mix with current ones in a job with buffers.
-
-upgrade.sh runs it with the last release, and with the last version that sent buffers in their fragment's codec."""
+"""Learners, relays and syncers of $OLD_TREE mix with current ones in a job with buffers. upgrade.sh runs it."""
 import os
 import sys
 from pathlib import Path

@@ -14,8 +14,6 @@ import tokenize
 
 # The folders that are looked at.
 FOLDERS = ("cli", "common", "crds", "docs", "helm", "operator", "release/images", "sim", "syncer", "tests", "worker")
-# Files that stay as they were once released.
-KEPT = ("tests/unit/diloco_0_1_0.h",)
 COLUMNS = 120
 OPENING_WORDS = 5  # A shorter comment only repeats the file's name.
 C_FILES = (".c", ".h", ".inc", ".go")
@@ -107,7 +105,7 @@ def main():
     for folder in sys.argv[2:] or FOLDERS:
         start = root / folder
         for path in [start] if start.is_file() else sorted(start.rglob("*")):
-            if path.suffix not in (*SOURCES, ".md") or not path.is_file() or path.relative_to(root).as_posix() in KEPT:
+            if path.suffix not in (*SOURCES, ".md") or not path.is_file():
                 continue
             looked += 1
             for number, fault in sorted(look(path, path.read_text(encoding="utf-8"))):

@@ -1,6 +1,6 @@
-/* A program that was built with the header of version 0.1.0 goes on working with this library. trainer_rig.h includes
- * today's header, which is skipped: both have the same guard. */
-#include "tests/unit/diloco_0_1_0.h"
+/* A program that was built with the header of the last release goes on working with this library. trainer_rig.h
+ * includes today's header, which is skipped: both have the same guard. */
+#include "tests/unit/diloco_released.h"
 #include "tests/unit/trainer_rig.h"
 
 #define GUARD 0xA5
