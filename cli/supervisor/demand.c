@@ -77,9 +77,7 @@ void op_demand_init(struct op_supervisor *s, bool has_remote_learners)
         s->demand->wanted.limits.grace_ns += (int64_t)(s->spec->sync.finish_seconds * 1e9);
     }
     s->demand->replicas = options->join != NULL ? options->join->learners : s->spec->learners.replicas;
-    for (size_t i = 0; i < DL_COUNT_OF(s->demand->rooms); i++) {
-        s->demand->rooms[i] = OP_RANKS_MAX;
-    }
+    op_demand_set_all_rooms(s, OP_RANKS_MAX);
     op_demand_scale(s, s->demand->replicas, "");
     s->demand->threads = op_threads_of(s->spec, s->demand->replicas);
 }
@@ -103,6 +101,13 @@ void op_demand_retry(struct op_supervisor *s)
 void op_demand_set_room(struct op_supervisor *s, uint32_t id, uint32_t ranks)
 {
     s->demand->rooms[id - s->first_id] = ranks;
+}
+
+void op_demand_set_all_rooms(struct op_supervisor *s, uint32_t ranks)
+{
+    for (size_t i = 0; i < DL_COUNT_OF(s->demand->rooms); i++) {
+        s->demand->rooms[i] = ranks;
+    }
 }
 
 void op_demand_set_wish(struct op_supervisor *s, enum op_stop_wish wish)

@@ -16,6 +16,7 @@ void op_demand_scale(struct op_supervisor *s, uint32_t replicas, const char *why
 void op_demand_trust(struct op_supervisor *s); /* A learner has joined, so the trainer works. */
 void op_demand_retry(struct op_supervisor *s); /* Learners that were given up get another try. */
 void op_demand_set_room(struct op_supervisor *s, uint32_t id, uint32_t ranks);
+void op_demand_set_all_rooms(struct op_supervisor *s, uint32_t ranks);
 void op_demand_set_wish(struct op_supervisor *s, enum op_stop_wish wish);
 void op_demand_set_suspended(struct op_supervisor *s, bool is_suspended);
 void op_demand_set_endpoints_known(struct op_supervisor *s, bool are_known);

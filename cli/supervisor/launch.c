@@ -195,6 +195,25 @@ bool op_launch_devices(const struct op_supervisor *s, const struct op_child *chi
     return (s->demand->replicas > 1 || number > 0) && op_devices_choose_among(visible, each, number, out);
 }
 
+/* The GPUs that this run may use. */
+static uint32_t count_devices(const struct op_supervisor *s)
+{
+    const char *visible = getenv(op_devices_variable());
+    return visible != NULL ? op_devices_count_listed(visible) : s->launch->devices;
+}
+
+/* The GPUs that the learners and the evaluator would need, so that no two processes share one. */
+static uint32_t devices_wanted(const struct op_supervisor *s)
+{
+    return s->demand->replicas * s->launch->share + (s->options->trainer->evaluator != NULL);
+}
+
+uint32_t op_launch_too_few_devices(const struct op_supervisor *s, uint32_t rank)
+{
+    uint32_t count = count_devices(s);
+    return rank >= count ? count : 0;
+}
+
 /* What makes a program of the user's own behave among others on this machine, unless the user has chosen otherwise. */
 static void advise_trainer(const struct op_supervisor *s, const struct op_child *child,
                            struct op_environment *environment)
@@ -202,6 +221,12 @@ static void advise_trainer(const struct op_supervisor *s, const struct op_child 
     char devices[OP_DEVICES_TEXT_MAX];
     if (op_launch_devices(s, child, devices)) {
         op_environment_set(environment, op_devices_variable(), "%s", devices);
+    }
+    /* JAX would reserve 75 % of a GPU in each process. On a GPU of its own, that protects it from fragmentation. */
+    uint32_t count = count_devices(s);
+    if (count > 0 && devices_wanted(s) > count && getenv("XLA_PYTHON_CLIENT_MEM_FRACTION") == NULL &&
+        getenv("XLA_CLIENT_MEM_FRACTION") == NULL) {
+        op_environment_offer(environment, "XLA_PYTHON_CLIENT_PREALLOCATE", "false");
     }
     set_file(environment, DL_ENV_RESULTS, s, DL_ARTIFACTS_RESULTS);
     char library[OP_PATH_MAX];
@@ -343,11 +368,14 @@ static enum dl_rc prepare_results(const struct op_supervisor *s, struct dl_err *
 void op_launch_divide_devices(struct op_supervisor *s)
 {
     const struct op_trainer *trainer = s->options->trainer;
-    const char *visible = getenv(op_devices_variable());
     const struct op_launcher launcher =
         trainer->ranks.max == 0 ? op_launcher_find(trainer->learner) : (struct op_launcher){0};
-    uint32_t count = visible != NULL ? op_devices_count_listed(visible) : s->launch->devices;
+    uint32_t count = count_devices(s);
     uint32_t learners = DL_MAX(s->demand->replicas, 1u), ranks = DL_MAX(trainer->ranks.max, launcher.ranks);
+    if (trainer->ranks.min <= count && count < trainer->ranks.max && count > 0) { /* Elastic learners fit the GPUs. */
+        ranks = count;
+        op_demand_set_all_rooms(s, count);
+    }
     s->launch->launcher = launcher;
     s->launch->share = DL_MAX(ranks == 0 && launcher.options > 0 ? count / learners : ranks, 1u);
     uint32_t used = DL_MIN(learners, count / s->launch->share) * s->launch->share + (trainer->evaluator != NULL);

@@ -39,5 +39,53 @@ def test_launchers_get_their_share(build):
             check(warning or "GPUs" not in runs.read(f"{name}.out"), runs.read(f"{name}.out"))
 
 
+def start_script(runs, name, options, text, replicas):
+    """Start a run whose learners are a shell script. Return the file that the script knows as $seen."""
+    script = runs.folder / f"{name}.sh"
+    script.write_text(f'#!/bin/sh\nseen="$DILOCO_RUN/seen"\n{text}\nexec sleep 600\n')
+    script.chmod(0o755)
+    runs.paced = []
+    runs.launch(name, *options.split(), "--", str(script), learners={"replicas": replicas}, bucket={"url": ""})
+    return runs.folder / name / "seen"
+
+
+def lines_of(seen, count):
+    wait(lambda: seen.exists() and seen.read_text().count("\n") == count, 60, f"{count} lines in {seen}")
+    return sorted(seen.read_text().splitlines())
+
+
+def test_jax_reserves_no_memory_on_a_shared_gpu(build):
+    # The GPUs, the options, the user's variables, and what each of two learners gets.
+    rows = [("0", "", {}, "false"), ("0,1", "", {}, "unset"), ("-1", "", {}, "unset"),
+            ("0,1", "--evaluator true", {}, "false"), ("0", "", {"XLA_PYTHON_CLIENT_PREALLOCATE": "true"}, "true"),
+            ("0", "", {"XLA_PYTHON_CLIENT_MEM_FRACTION": ".4"}, "unset")]
+    with Runs(build, small_job()) as runs:
+        for number, (gpus, options, own, expected) in enumerate(rows):
+            with mock.patch.dict(os.environ, own, CUDA_VISIBLE_DEVICES=gpus):
+                seen = start_script(runs, f"run-{number}", options,
+                                    'echo "${XLA_PYTHON_CLIENT_PREALLOCATE:-unset}" >> "$seen"', 2)
+            check(lines_of(seen, 2) == [expected] * 2, f"{rows[number]}: {seen.read_text()}")
+            runs.kill(f"run-{number}")
+
+
+def test_more_ranks_than_gpus_are_refused_unless_the_script_copes(build):
+    note = 'echo "$LOCAL_RANK/$WORLD_SIZE" >> "$seen"'
+    one_gpu_each = note + '; [ "$LOCAL_RANK" -lt 2 ] || { echo "RuntimeError: invalid device ordinal"; exit 1; }'
+    with mock.patch.dict(os.environ, CUDA_VISIBLE_DEVICES="0,1"), Runs(build, small_job()) as runs:
+        seen = start_script(runs, "refused", "--nproc 3", one_gpu_each, 1)
+        runs.await_exit("refused", 2)
+        check("more ranks than GPUs, so lower --nproc to 2" in runs.read("refused.out"), runs.read("refused.out"))
+        check(seen.read_text().count("2/3") == 1, f"the learner was started again: {seen.read_text()}")
+        for name, options, text, ranks in (("sharing", "--nproc 3", note, ["0/3", "1/3", "2/3"]),
+                                           ("elastic", "--nproc 1:4", one_gpu_each, ["0/2", "1/2"])):
+            check(lines_of(start_script(runs, name, options, text, 1), len(ranks)) == ranks, name)
+            runs.kill(name)
+            check("GPU" not in runs.read(f"{name}.out"), runs.read(f"{name}.out"))
+        start_script(runs, "other", "--nproc 3", '[ "$LOCAL_RANK" != 1 ] || exit 1', 1)
+        runs.await_exit("other", 1)
+        check("--nproc" not in runs.read("other.out"), runs.read("other.out"))
+
+
 if __name__ == "__main__":
-    main([test_launchers_get_their_share])
+    main([test_launchers_get_their_share, test_jax_reserves_no_memory_on_a_shared_gpu,
+          test_more_ranks_than_gpus_are_refused_unless_the_script_copes])
