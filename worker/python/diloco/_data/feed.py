@@ -15,6 +15,7 @@ from .._core.bookmarks import Bookmarks, default_folder
 from .._core.checks import Checks, DataParallelism
 from .._core.ledger import Leases
 from .._core.registry import Entry, Registry
+from .._libraries import pytorch
 from ..data import Sampler
 from ..ranks import Ranks
 from ..shards import local
@@ -184,21 +185,14 @@ class _InputHook:
         return module.register_forward_pre_hook(self, with_kwargs=True)
 
     def __call__(self, _module: torch.nn.Module, *arguments: Any) -> None:
-        if _is_compiling() or self._checks is None:
+        if pytorch.is_compiling() or self._checks is None:
             return
-        if self._checks.wants_batch and torch.is_grad_enabled() and not _is_capturing():
+        if self._checks.wants_batch and torch.is_grad_enabled() and not pytorch.is_capturing():
             with contextlib.suppress(RuntimeError):  # Tensors inside vmap or a tracer have no values to read.
                 self._checks.see(fingerprint.digest(list(arguments)))
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _InputHook, ()
-
-
-_is_compiling = getattr(getattr(torch, "compiler", None), "is_compiling", lambda: False)
-
-
-def _is_capturing() -> bool:
-    return torch.cuda.is_initialized() and torch.cuda.is_current_stream_capturing()
 
 
 def _entry_points(model: torch.nn.Module) -> list[torch.nn.Module]:

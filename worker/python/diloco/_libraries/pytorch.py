@@ -54,6 +54,21 @@ def copy_each(targets: list[torch.Tensor], sources: list[torch.Tensor]) -> None:
             target.copy_(source)
 
 
+is_compiling = getattr(getattr(torch, "compiler", None), "is_compiling", lambda: False)
+
+
+def is_capturing() -> bool:
+    """Return whether a CUDA graph records the operations of this thread."""
+    return not is_compiling() and torch.cuda.is_initialized() and torch.cuda.is_current_stream_capturing()
+
+
+def empty_caches(device: torch.device) -> None:
+    """Wait for a CUDA device, and give back the memory that PyTorch has cached on it and pinned on the host."""
+    torch.cuda.synchronize(device)
+    torch.cuda.empty_cache()
+    torch._C._host_emptyCache()
+
+
 @contextlib.contextmanager
 def tensors_replaced(module: torch.nn.Module, replacements: dict[int, torch.Tensor]) -> Iterator[None]:
     """Replace a module's direct parameters and buffers, by their ids. Unlike an assignment, this runs no hooks."""

@@ -15,7 +15,7 @@ import torch
 from .._core import ramp
 from .._core.library import log
 from .._libraries import bitsandbytes
-from .._libraries.pytorch import takes_hooks
+from .._libraries.pytorch import is_capturing, takes_hooks
 from ..shards import local
 from . import family
 from .masters import Masters
@@ -80,7 +80,7 @@ class _Hooks:
         if self._depth > 1:
             return None
         self.applied, self.silent_steps = self._factor(), 0
-        if self.applied * self._ramp == 1:
+        if self.applied * self._ramp == 1 or is_capturing():  # A CUDA graph would keep the factor for good.
             return None
         self._shrink()
         if callable(options.get("closure")):
@@ -235,10 +235,9 @@ class Adapter:
 
 
 def _needs_ramp(optimizer: Any) -> bool:
-    """SGD's first steps are short by themselves. A captured CUDA graph would keep the factor for good."""
+    """SGD's first steps are short by themselves."""
     return (takes_hooks(optimizer) and not isinstance(optimizer, torch.optim.SGD)
-            and all(isinstance(group.get("lr"), _RATE) and not group.get("capturable")
-                    for group in optimizer.param_groups)
+            and all(isinstance(group.get("lr"), _RATE) for group in optimizer.param_groups)
             and not any(isinstance(value, torch.Tensor) and key not in bitsandbytes.CONSTANTS and local(value).any()
                         for state in optimizer.state.values() if isinstance(state, dict)
                         for key, value in state.items()))

@@ -9,7 +9,7 @@ from typing import Any
 
 import torch
 
-from .._core.library import log
+from .._core.library import Error, log
 from .._libraries import bitsandbytes
 from .._optim import adapter, family, objects
 from .._optim.masters import Master
@@ -18,6 +18,8 @@ from ..ranks import Ranks
 from ..shards import Box, Held, box_of, local
 
 SAMPLES = 16  # Elements by which the ranks compare their copies of a tensor.
+# Their state is moving averages of gradients, which a joiner soon has by itself.
+FORGETFUL = {getattr(torch.optim, name, None) for name in ("Adam", "AdamW", "Muon", "RMSprop", "SGD")} - {None}
 SCHEDULED = ("params", "param_names", "lr", "initial_lr")  # Keys of a group that are not this module's to restore.
 
 
@@ -153,6 +155,12 @@ class OptimizerState:
         """Let the optimizer start as it would without a job. `is_damaged`: `tensors` were partly overwritten."""
         if self._is_new and not is_damaged and bitsandbytes.is_plain(self.optimizer):
             bitsandbytes.reset(self.optimizer)
+        elif is_damaged and self._has_only_moments():  # A CUDA graph that is already captured keeps using the tensors.
+            for tensor in self.tensors:
+                tensor.local.zero_()
+        elif is_damaged and not self._is_new and any(group.get("capturable") for group in self.optimizer.param_groups):
+            raise Error(f"the state of {type(self.optimizer).__name__} arrived damaged, and a captured CUDA graph may "
+                        "use it. This learner ends, to be started again. Capture the graph after diloco.Learner(...)")
         elif is_damaged or (self._is_new and not self._starts_at_zero()):
             self.optimizer.state.clear()
             self.optimizer.state.update({owner: dict(state) for owner, state in self._initial.items()})
@@ -214,6 +222,11 @@ class OptimizerState:
         if remote := with_scalars - found[0][1]:  # Only the leader captures scalars.
             obstacle = f"it keeps Python numbers for {min(remote)}, which the first rank does not hold"
         return obstacle
+
+    def _has_only_moments(self) -> bool:
+        """Return whether zeros in all of `tensors` act exactly like no state."""
+        return (family.builtin_class(self.optimizer) in FORGETFUL
+                and not any(group.get("dampening") for group in self.optimizer.param_groups))
 
     def _starts_at_zero(self) -> bool:
         """Return whether the probed state, with its step count zeroed, acts exactly like no state."""

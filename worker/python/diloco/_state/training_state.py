@@ -23,15 +23,13 @@ from ..ranks import Ranks
 from ..shards import floats, local
 from .declared import Declared, StrayCopies
 from .late_position import LatePosition, scaler_state
-from .optimizer_state import OptimizerState, SharedTensor
+from .optimizer_state import FORGETFUL, OptimizerState, SharedTensor
 from .pace import JobPace
 from .schedule import Schedule
 from .state_exchange import StateExchange
 
 STRAY_CHECKS = (2, 16, 128)  # Steps. An average may be updated rarely.
 COPIES_COMPARED_AT = 2  # A step after which every moment has values.
-# Their state is moving averages of gradients, which a joiner soon has by itself.
-FORGETFUL = {getattr(torch.optim, name, None) for name in ("Adam", "AdamW", "Muon", "RMSprop", "SGD")} - {None}
 
 
 def _find_scalers() -> list[Any]:
