@@ -97,12 +97,13 @@ def exchange(fragment: Fragment) -> collections.Counter[str]:
                         flags=library.FAITHFUL | library.MERGED | library.REBASE | library.DIFFERENCE)
     with torch.no_grad(), mock.patch.object(orthogonal, "_product_type", lambda _: torch.bfloat16), Count() as count:
         values, anchor, original = empty(share.count), empty(share.count), empty(share.count, torch.bfloat16)
-        fragment.read(values)
-        fragment.subtract(fragment.base, values, task, original)
+        base = empty(fragment.copies_count)
+        fragment.read(values, None)
+        fragment.subtract(base, values, task, original)
         push = Push(codec, empty(relay.message_bytes(share, codec), torch.uint8), original)
         fragment.encode(codec, values, push.message)
-        fragment.stage(task, empty(relay.message_bytes(share, codec, 2), torch.uint8), push, anchor)
-        fragment.write(task, fragment.base, anchor, True)
+        fragment.stage(task, empty(relay.message_bytes(share, codec, 2), torch.uint8), push, base, anchor)
+        fragment.write(task, base, anchor, True)
     return count.sums + collections.Counter(elements=share.count)
 
 
@@ -118,10 +119,11 @@ def per_step(shapes: Shapes, ranks: int, fragments: int, interval: int) -> dict[
         tensors = [Exchanged(name, Shard(shape, box), is_embedding=name in ("embed", "head"))
                    for (name, shape), box in zip(shapes.items(), boxes)]
         for number, runs in enumerate(all_runs):
-            share = Share(runs, list(shapes.values()), boxes, [True] * len(boxes))
+            share = Share(runs, list(shapes.values()), boxes, [True] * len(boxes),
+                          {index for index, entry in enumerate(tensors) if entry.is_matrix})
             key = tuple((cut.inner.size, tensors[cut.tensor].is_matrix) for cut, _ in share.cuts)
             if key not in known and share.count:
-                known[key] = exchange(Fragment(share, tensors, boxes, torch.device("meta")))
+                known[key] = exchange(Fragment(share, tensors, boxes, is_native=False))
             steps[number * interval // fragments][rank].update(known.get(key, {}))
     return {key: sum(max(rank[key] for rank in step) for step in steps) / interval
             for key in ("kernels", "bytes", "elements")}

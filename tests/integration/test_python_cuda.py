@@ -17,7 +17,7 @@ from lib import cuda, step_times
 cuda.preload()
 
 from lib.ensemble import check, main, stretched
-from lib.torch_jobs import Job, check_close, diloco, torch
+from lib.torch_jobs import Job, check_close, diloco, refusal, torch
 
 # isort: split
 import test_python_exchange as exchange_tests
@@ -27,7 +27,10 @@ from torch.utils._python_dispatch import TorchDispatchMode
 from diloco import _diagnostics, learner, parameters, ranks
 from diloco._exchange import codec, devices, shard_exchange
 from diloco._core import handover, state_files
+from diloco._optim.adapter import Adapter
+from diloco._optim.family import Family
 from diloco._state import state_exchange
+from diloco._state.optimizer_state import OptimizerState
 from diloco.library import APPLY, MERGED, OVERLAPS, PUSH, READ_BASE, REBASE, STAGE
 from diloco.shards import Box
 from lib.cuda import kernels as device_kernels
@@ -124,6 +127,35 @@ class Rig:
         self.under_hold(lambda: (self.apply(), self.begin(STAGE, 0, later)))
         self.expect("an overtaken update", self.weights, (70, 70))
 
+    def park_and_fetch(self):
+        device, parked, fetched = self.exchange.device, [], []
+        device.trim()
+        self.under_hold(lambda: parked.append(device.park(torch.full((SIZE,), 6.0, device="cuda"))))
+        self.under_hold(lambda: fetched.append(device.fetch(parked)()[0].clone()))
+        self.expect("a parked tensor", fetched, [6])
+        device.trim()
+        with held(SIDE_STREAMS) as waits:
+            fetched.append(device.fetch([device.parking(SIZE, SIZE)]))
+            device.trim()
+        self.faults += [] if waits else ["pinned memory that a copy still reads is not given back"]
+
+    def share_a_stream(self):
+        """The script computes on the stream whose cache gives the exchange its lasting memory."""
+        device, kept = self.exchange.device, []
+
+        def script(value):
+            with torch.cuda.stream(device._aside):
+                return torch.full((SIZE,), value, device="cuda")
+
+        def alternate():
+            script(1.0)
+            kept.append(device.lasting(SIZE).fill_(2))
+            device.lasting(SIZE).fill_(3)
+            kept.append(script(4.0))
+
+        self.under_hold(alternate)
+        self.expect("a shared stream", kept, (2, 4))
+
     def all_gather(self):
         """FSDP2 reads the weights on streams of its own, which the package may not be able to find."""
         gathered = torch.empty(SIZE, device="cuda")
@@ -168,8 +200,8 @@ def faults(place, module=None, old="", new=""):
     found = []
     for streams in (DEFAULT_STREAMS, SIDE_STREAMS):
         rig = Rig(streams)
-        for scenario in (rig.exchange_fragments, rig.overtake_an_update, rig.all_gather, rig.serve_state,
-                         rig.read_losses, rig.lead_by_one_step):
+        for scenario in (rig.exchange_fragments, rig.overtake_an_update, rig.park_and_fetch, rig.all_gather,
+                         rig.share_a_stream, rig.serve_state, rig.read_losses, rig.lead_by_one_step):
             scenario()
         found += rig.faults
     return found
@@ -194,17 +226,17 @@ def test_a_base_copy_on_the_host_is_pinned(build):
         device, sizes = devices.Cuda(torch.device("cuda", 0)), []
         allocate = device._allocate
         device._allocate = lambda size: sizes.append(size) or allocate(size)
-        bases = [device.host_base(count, sum(counts)).fill_(number) for number, count in enumerate(counts)]
-        uploads = [device.upload(base) for base in bases if len(base)]
-        check(not device._buffers and all(size & size - 1 == 0 for size in sizes), f"staged or rounded up: {sizes}")
+        bases = [device.parking(count, sum(counts)).fill_(number) for number, count in enumerate(counts)]
+        with held(SIDE_STREAMS) as waits:
+            uploads = device.fetch([base for base in bases if len(base)])()
+        check(not waits and all(size & size - 1 == 0 for size in sizes), f"staged or rounded up: {sizes}")
         check([float(one.cpu().mean()) for one in uploads] == [n for n, count in enumerate(counts) if count], "overlap")
         return sum(sizes) / (4 * sum(counts))
 
-    ratio, intact, unguarded = in_forks(build, [
-        functools.partial(pinned_bytes, [0, *[1025] * 24]), functools.partial(faults, "host"),
-        functools.partial(faults, "host", shard_exchange, "self.device.wait(flight.base_ticket)", "pass")])
+    ratio, intact = in_forks(build, [functools.partial(pinned_bytes, [0, *[1025] * 24]),
+                                     functools.partial(faults, "host")])
     check(1 <= ratio < 1.2, f"{ratio} times the base copy is pinned")
-    check(not intact and "an overtaken update" in unguarded, f"{intact}, and without the wait {unguarded}")
+    check(not intact, f"{intact}")
 
 
 # --- no wait is too many ---
@@ -282,6 +314,59 @@ def test_the_devices_time_counts_as_the_step(build):
         for has_loss in (True, False):
             with Job(build, learners=1, **sync) as job:
                 step_times.judge(setting, *job.train(functools.partial(script, job, has_loss)), 0.3)
+
+
+def test_a_captured_step_has_the_scripts_own_rate(build):
+    """A joiner holds its rate at zero until it knows the schedule's position, and then ramps up."""
+    def steps(is_held):
+        weight, lengths = torch.nn.Parameter(torch.zeros(1, device="cuda")), []
+        optimizer, hooks = torch.optim.Adam([weight], torch.tensor(1.0, device="cuda"), capturable=True), Adapter()
+        hooks.begin(Family(optimizer), [(weight, weight)], is_late=True)
+        hooks.hold([optimizer], lambda: is_held)
+        for is_captured in (False, True):
+            weight.grad, before = torch.ones_like(weight), weight.item()
+            with mock.patch.object(torch.cuda, "is_current_stream_capturing", return_value=is_captured):
+                optimizer.step()
+            lengths.append(round(before - weight.item(), 3))
+        return lengths
+
+    found = in_forks(build, [functools.partial(steps, is_held) for is_held in (True, False)])
+    check(found == [[0, 1], [0.25, 1]], f"an eager and a captured step of a held and a ramped optimizer: {found}")
+
+
+def test_damaged_state_is_reset_under_a_captured_graph(build):
+    def reset(kind):
+        model = torch.nn.Linear(4, 4).cuda()
+        optimizer = kind(model.parameters(), capturable=True)
+        model(torch.ones(4, device="cuda")).sum().backward()
+        optimizer.step()
+        captured = list(optimizer.state[model.weight].values())
+        state = OptimizerState(optimizer, parameters.exchanged(model), ranks.Ranks())
+        if kind is torch.optim.NAdam:  # Its state does not begin at zero.
+            return refusal(lambda: state.reset(is_damaged=True))
+        state.reset(is_damaged=True)
+        return [
+            one is now and not one.any().item() for one, now in zip(captured, optimizer.state[model.weight].values())
+        ]
+
+    kept, text = in_forks(build, [functools.partial(reset, kind) for kind in (torch.optim.AdamW, torch.optim.NAdam)])
+    check(kept == [True] * 3 and "Capture the graph after" in text, f"{kept}, {text}")
+
+
+def test_the_scripts_autocast_does_not_reach_the_exchange(build):
+    def push(is_autocast):
+        torch.manual_seed(0)
+        model = torch.nn.Linear(64, 64, bias=False).cuda()
+        exchange, data = shard_exchange.ShardExchange(parameters.exchanged(model), ranks.Ranks()), torch.zeros(64 * 64)
+        with torch.autocast("cuda", torch.float16, enabled=is_autocast):
+            for kind in (STAGE, APPLY, PUSH):
+                exchange.lead(exchange_tests.make_task([(0, 0, len(data))], kind, data.view(torch.uint8),
+                                                       side=128 * (kind == PUSH)))
+                model.weight.detach().copy_(torch.randn(64, 64))
+        return data.tolist()
+
+    plain, inside = in_forks(build, [functools.partial(push, is_autocast) for is_autocast in (False, True)])
+    check(plain == inside and any(plain), "the push depends on autocast")
 
 
 def test_a_two_bit_exchange_launches_few_kernels(_build):
@@ -386,4 +471,6 @@ if __name__ == "__main__":
           test_the_exchange_has_the_bits_of_the_host, test_the_self_test_passes_and_finds_faults,
           test_ranks_keep_their_seeds_and_may_offload_frozen_weights,
           test_a_model_may_move_or_be_graphed_after_the_learner_is_created,
-          test_the_devices_time_counts_as_the_step, test_a_two_bit_exchange_launches_few_kernels])
+          test_the_devices_time_counts_as_the_step, test_a_two_bit_exchange_launches_few_kernels,
+          test_a_captured_step_has_the_scripts_own_rate, test_damaged_state_is_reset_under_a_captured_graph,
+          test_the_scripts_autocast_does_not_reach_the_exchange])

@@ -105,8 +105,8 @@ class Sharded:
             parts = [part.to(DEVICE, copy=True, memory_format=torch.channels_last if part.dim() == 4
                              else torch.contiguous_format) for part in self.parts(rank, self.whole)]
             entries = [types.SimpleNamespace(tensor=part, in_model=part, role=role, is_buffer=role != library.WEIGHT,
-                                             mirror=None, follower=None, experts=0, clamp=lambda: None,
-                                             is_matrix=role == library.WEIGHT and part.dim() > 1)
+                                             mirror=None, follower=None, experts=0, is_rounded=False,
+                                             is_matrix=role == library.WEIGHT and part.dim() > 1, clamp=lambda: None)
                        for part, role in zip(parts, self.roles)]
             held = types.SimpleNamespace(shapes=shapes, boxes=self.boxes, owns=owns, replicas=[
                 [other for other in self.boxes if self.boxes[other] == boxes] for boxes in self.boxes.values()])

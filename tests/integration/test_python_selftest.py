@@ -89,11 +89,11 @@ def test_faults_and_bad_arguments_are_reported(build):
 
 def test_the_memory_check_counts_syncers(build):
     def in_flight(syncers):
-        exchange = mock.Mock(on_device=False, tensors=[mock.Mock(tensor=torch.empty(2400))])
+        exchange = mock.Mock(placement=mock.Mock(size=0), tensors=[mock.Mock(tensor=torch.empty(2400))])
         exchange.holdings.boxes = [[]]
         with mock.patch.dict("os.environ", DILOCO_ENDPOINTS=",".join(["ws://127.0.0.1:1"] * syncers)), \
                 mock.patch.object(memory, "host_memory_left"):
-            return memory._demands(exchange, mock.Mock(rank=0, is_leader=True))[0].in_flight
+            return memory._demands(exchange, mock.Mock(rank=0, is_leader=True), on_device=False)[0].in_flight
 
     for syncers in (1, 2, 12):
         check(abs(in_flight(syncers) - (12 + 8 * syncers) * 100) <= 1, f"{syncers}: {in_flight(syncers)}")
@@ -103,8 +103,9 @@ def test_a_learner_that_does_not_fit_is_told(build):
     def attempts():
         model = shard(torch.nn.Linear(500, 500, bias=False))  # Each of the two ranks holds 0.5 MB.
         check(memory.host_memory_left() > 1 << 20, "the real figure")
-        with mock.patch.object(memory, "host_memory_left", side_effect=[999_999, 1_000_000]):
+        with mock.patch.object(memory, "host_memory_left", return_value=999_999):
             message = refusal(lambda: diloco.Learner(model))
+        with mock.patch.object(memory, "host_memory_left", return_value=1_000_000):
             diloco.Learner(model).close()
         return message
 

@@ -267,6 +267,8 @@ class Learner(BaseLearner, Member):
             self._await_others()
         elif self._has_spent_the_budget_alone():
             self._await_budget()
+        if self.ended is None:
+            self._exchange.end_step()
 
     def _follow_job(self) -> None:
         if self.ended is None or (self._epochs is not None and self._epochs.is_finishing):

@@ -14,7 +14,7 @@ from ._core.library import Error
 from ._core.tensors import NAME, checked_bounds, in_order_of_use, is_matrix, set_layers
 from ._libraries import pytorch
 from ._model import fsdp1, stages
-from ._model.mirrors import BufferMirror, ParameterMirror
+from ._model.mirrors import BufferMirror
 from ._optim.masters import Master, parts_of
 from .shards import Box, Held, local
 
@@ -28,14 +28,15 @@ BUFFER_TYPES = (*HALF_TYPES, torch.float32, torch.float64, torch.bool, torch.uin
 class Exchanged:
     """One tensor that the ensemble exchanges."""
     name: str
-    tensor: torch.Tensor  # Read and written: float32, perhaps this process's part of it.
+    tensor: torch.Tensor  # Read and written, perhaps this process's part of it. Float32 unless `is_rounded`.
     follower: torch.Tensor | None = None  # A parameter of lower precision, of which `tensor` is the float32 copy.
     is_embedding: bool = False  # Input embedding or output head.
     layer: int = 0  # 0 before the first block, 1.. for blocks, one more after them.
-    mirror: BufferMirror | ParameterMirror | None = None  # Keeps `tensor` in step with the model's own.
+    mirror: BufferMirror | None = None  # Keeps `tensor` in step with the model's own.
     is_buffer: bool = False  # Merged as a statistic, not as a weight.
     is_discrete: bool = False  # A buffer of integers or flags.
     is_absent: bool = False  # Only other processes of the learner hold it.
+    is_rounded: bool = False  # A 16-bit parameter without master weights, whose low bits the exchange keeps.
     experts: int = 0  # It is a stack of so many experts' matrices, along its first dimension.
     bounds: tuple[float, float] | None = None  # Every update and the export are clamped to these.
 
@@ -238,15 +239,14 @@ def exchanged(model, masters=None, buffers=(), embeddings=None, all_buffers=True
             raise Error(f"{name} has no elements here. Does another library keep them? Use FSDP2 "
                         "(fully_shard) for sharded models")
         master = masters.get(name)
-        is_mirrored = master is None and tensor.dtype in HALF_TYPES and id(getattr(tensor, "parameter", tensor)) in in_place
-        mirror = ParameterMirror(tensor) if is_mirrored else None
-        values = mirror.values if is_mirrored else tensor if master is None else master
+        is_rounded = master is None and tensor.dtype in HALF_TYPES and id(getattr(tensor, "parameter", tensor)) in in_place
+        values = tensor if master is None else master
         if not NAME.fullmatch(name):
             raise Error(f"{name}: names of parameters have at most 127 letters (A-Z, a-z), digits and . _ / - here: rename "
                         "that part of the model")
         if values.dtype in (torch.float64, torch.complex64, torch.complex128):
             raise Error(f"{name} is {str(values.dtype).removeprefix('torch.')}, and only float32 is exchanged: call model.float()")
-        if values.dtype != torch.float32:
+        if values.dtype != torch.float32 and not is_rounded:
             raise Error(f"{name} is {str(values.dtype).removeprefix('torch.')}: steps are too small for that precision. "
                         "Keep parameters in float32 (from_pretrained(..., dtype=torch.float32)) and compute in bfloat16 "
                         "(autocast, or FSDP2's MixedPrecisionPolicy), or give the optimiser's float32 copies as masters={name: tensor}. "
@@ -255,7 +255,7 @@ def exchanged(model, masters=None, buffers=(), embeddings=None, all_buffers=True
             raise Error(f"{name} has no values yet (device meta): initialise the model first")
         if master is not None and master.shape != tensor.shape:
             raise Error(f"{name}: its master has the shape {tuple(master.shape)}, not {tuple(tensor.shape)}")
-        tensors.append(Exchanged(name, values, None if master is None else tensor, name in heads, mirror=mirror,
+        tensors.append(Exchanged(name, values, None if master is None else tensor, name in heads, is_rounded=is_rounded,
                                  experts=0 if name in heads else stacks.get(name, 0), bounds=ranges.get(name)))
     tensors = _with_absent(tensors, union)
     if not tensors:

@@ -134,9 +134,6 @@ class Held:
     def detach(self):
         return self
 
-    def float(self):
-        return Held(self.to_local().float(), self.shape, self.box)
-
     def like(self, tensor):
         """The same part of a tensor that is laid out like `parameter`, as the optimizer's moments are."""
         return Held(tensor, self.shape, self.box, self.offset)

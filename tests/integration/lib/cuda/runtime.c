@@ -13,9 +13,8 @@
 #include <sys/mman.h>
 
 #define SHADOW (UINT64_C(1) << 40)
-#define MEMORY_BYTES UINT64_C(85000000000)
 #define INLINE_BYTES_MAX 65536 /* A larger copy from pageable memory waits for its stream. */
-enum { DEVICES = 2, STREAMS_MAX = 512 };
+enum { DEVICES = 2, STREAMS_MAX = 512, PAGE = 4096 };
 enum { DEFAULT_STREAMS = 1, SIDE_STREAMS = 2 };
 enum { OUT_OF_MEMORY = 2, NOT_READY = 600, NOT_SUPPORTED = 801 }; /* cudaError_t */
 
@@ -48,6 +47,7 @@ static uint64_t device_bytes, pinned_bytes;
 static int held;
 static __thread int current;
 void (*fake_run_kernel)(uint64_t);
+uint64_t fake_memory = UINT64_C(85000000000), fake_used, fake_pinned; /* Bytes. A test may shrink the device. */
 
 __attribute__((constructor)) static void begin(void)
 {
@@ -202,29 +202,46 @@ static void *bytes_of(const void *p)
     return (char *)p + (is_device(p) ? SHADOW : 0);
 }
 
-static int take(void **out, size_t size, uint64_t first)
+/* Addresses are never reused. The page before an allocation holds its size. */
+static int take(void **out, size_t size, char *start, uint64_t *next, uint64_t *used)
 {
-    *out = arena + first;
-    if (mprotect(bytes_of(*out), size, PROT_READ | PROT_WRITE) != 0) {
+    size_t length = PAGE + (size + PAGE - 1) / PAGE * PAGE;
+    *out = start + __atomic_fetch_add(next, length, __ATOMIC_RELAXED) + PAGE;
+    char *bytes = bytes_of(*out);
+    if (mprotect(bytes - PAGE, length, PROT_READ | PROT_WRITE) != 0) {
         return OUT_OF_MEMORY;
     }
-    memset(bytes_of(*out), 0xff, size); /* What was never written reads as NaN. */
+    memset(bytes, 0xff, size); /* What was never written reads as NaN. */
+    ((size_t *)bytes)[-1] = size;
+    __atomic_fetch_add(used, size, __ATOMIC_RELAXED);
     return 0;
-}
-
-static size_t pages(size_t size)
-{
-    return (size + 4095) & ~(size_t)4095;
 }
 
 int cudaMalloc(void **out, size_t size)
 {
-    return take(out, size, __atomic_fetch_add(&device_bytes, pages(size), __ATOMIC_RELAXED));
+    return fake_used + size > fake_memory ? OUT_OF_MEMORY : take(out, size, arena, &device_bytes, &fake_used);
 }
 
 int cudaHostAlloc(void **out, size_t size)
 {
-    return take(out, size, 2 * SHADOW + __atomic_fetch_add(&pinned_bytes, pages(size), __ATOMIC_RELAXED));
+    return take(out, size, arena + 2 * SHADOW, &pinned_bytes, &fake_pinned);
+}
+
+int cudaDeviceSynchronize(void);
+int cudaFree(void *p)
+{
+    int result = cudaDeviceSynchronize();
+    if (p != NULL) {
+        size_t size = ((size_t *)bytes_of(p))[-1];
+        __atomic_fetch_sub(is_device(p) ? &fake_used : &fake_pinned, size, __ATOMIC_RELAXED);
+        madvise(bytes_of(p), size, MADV_DONTNEED);
+    }
+    return result;
+}
+
+int cudaFreeHost(void *p)
+{
+    return cudaFree(p);
 }
 
 int cudaMemcpyAsync(void *to, const void *from, size_t size, int kind, struct stream *handle)
@@ -248,8 +265,8 @@ int cudaPointerGetAttributes(struct pointer_attributes *out, const void *p)
 
 int cudaMemGetInfo(size_t *left, size_t *total)
 {
-    *total = MEMORY_BYTES;
-    *left = MEMORY_BYTES - device_bytes;
+    *total = fake_memory;
+    *left = fake_memory - fake_used;
     return 0;
 }
 
@@ -377,8 +394,6 @@ static int refuse(void)
 }
 
 #define ALIAS(name, target) int name(void) __attribute__((alias(#target)))
-ALIAS(cudaFree, cudaDeviceSynchronize);
-ALIAS(cudaFreeHost, cudaDeviceSynchronize);
 ALIAS(cudaThreadExchangeStreamCaptureMode, succeed);
 ALIAS(cudaGetLastError, succeed);
 ALIAS(cudaPeekAtLastError, succeed);

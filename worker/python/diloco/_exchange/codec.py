@@ -26,7 +26,7 @@ def encode(codec: int, values: torch.Tensor, out: torch.Tensor) -> None:
             words.view(torch.int16).copy_(torch.where(floats.isnan(), bits >> 16 | 0x40, rounded))
         else:
             head, body = _quantize(codec, floats)
-            words[:, :1], words.view(torch.int8)[:, 4:] = head, body
+            words[:, :1], words[:, 1:] = head, body
 
 
 def decode(codec: int, data: torch.Tensor, out: torch.Tensor) -> None:
@@ -41,8 +41,8 @@ def decode(codec: int, data: torch.Tensor, out: torch.Tensor) -> None:
             codes = torch.cat([body >> shift for shift in (0, 2, 4, 6)], dim=1)
             bits.copy_(torch.where(codes & 1 != 0, head & HIGH_HALF, head << 16) ^ (codes & 2).int() << 30)
         else:
-            floats.copy_(body if codec == INT8 else torch.cat([body << 4 >> 4, body >> 4], dim=1))
-            floats.mul_(head.view(torch.float32))
+            integers = body if codec == INT8 else torch.cat([body << 4, body], dim=1).bitwise_right_shift_(4)
+            torch.mul(integers, head.view(torch.float32), out=floats)
 
 
 def native_encode(codec: int, values: torch.Tensor, out: torch.Tensor) -> None:
@@ -73,20 +73,19 @@ def _chunks(codec: int, values: torch.Tensor, data: torch.Tensor) -> list[tuple[
 
 
 def _quantize(codec: int, values: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
-    """Return each block's first word as int32, and its other bytes as int8."""
-    largest = values.abs().amax(dim=1, keepdim=True)
+    """Return each block's first word and its other words, as int32."""
+    largest = torch.linalg.vector_norm(values, math.inf, dim=1, keepdim=True)
     limit, is_broken = torch.full_like(largest, LIMITS[codec]), ~largest.isfinite()
     is_blank = is_broken | (largest < SMALLEST)
     scale = (largest / limit).masked_fill_(is_blank, 0).masked_fill_(is_broken, math.nan)
     scaled = values * (limit / largest)
     if codec == INT2:
         return _two_bits(scaled, scale, is_blank)
-    rounded = scaled.round_().masked_fill_(is_blank, 0)
-    body = rounded.to(torch.int8)
+    body = scaled.round_().to(torch.int8)
     if codec == INT4:
         low, high = body.chunk(2, dim=1)
-        body = low & 15 | high << 4
-    return scale.view(torch.int32), body
+        body = (low & 15).add_(high, alpha=16)
+    return scale.view(torch.int32), body.view(torch.int32).masked_fill_(is_blank, 0)
 
 
 def _two_bits(scaled: torch.Tensor, scale: torch.Tensor, is_blank: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
@@ -106,4 +105,4 @@ def _two_bits(scaled: torch.Tensor, scale: torch.Tensor, is_blank: torch.Tensor)
         threshold = (low.masked_fill_(has_zero, 0) + high) * 0.5
     low, high = (torch.where(is_blank, scale, level * scale).view(torch.int32) for level in (low, high))
     a, b, c, d = (is_negative.to(torch.int8) << 1 | is_high & ~is_blank).chunk(4, dim=1)
-    return low >> 16 | high & HIGH_HALF, a | b << 2 | c << 4 | d << 6
+    return low >> 16 | high & HIGH_HALF, (a | b << 2 | c << 4 | d << 6).view(torch.int32)

@@ -8,18 +8,16 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import mmap
-import os
 import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import torch
 
-from .._core import gpus
+from .._core import gpus, library
 from .._core.library import Error
 from .._libraries import pytorch
 
-DEVICE_SHARE_MAX = 0.1  # The base copy stays on a GPU if it takes at most this share of its memory.
 SPARES = 3  # Free host buffers that are kept when none of them fits.
 SMALL_BYTES = 1 << 16
 TAIL_SHARE = 16  # An array below 1/16 of the largest fragment gets a host buffer of its own size.
@@ -44,17 +42,18 @@ class Device:
         self.floats_max = 0  # A float32 buffer holds so many, so that it serves any fragment.
         self._ticket = 0  # Counts the asynchronous copies that have begun.
 
-    def keeps_base(self, size: int) -> bool:
-        """Return whether a base copy of `size` bytes, and the arithmetic on it, belong on the device."""
-        place = os.environ.get("DILOCO_BASE_COPY", "")
-        if place not in ("", "device", "host"):
-            raise Error(f"DILOCO_BASE_COPY is {place!r}: set it to device or host, or leave it unset")
-        return place == "device" if place else self._has_room(size)
-
-    def host_base(self, count: int, _total: int) -> torch.Tensor:
-        """Return host memory for one fragment of a base copy of `_total` elements. An `upload` may still be reading it
-        until its `ticket` is done."""
+    def parking(self, count: int, _total: int) -> torch.Tensor:
+        """Return host memory for `count` of `_total` floats, which only `park` and `fetch` may use."""
         return torch.empty(count, dtype=torch.float32, device="cpu")
+
+    def park(self, tensor: torch.Tensor, place: torch.Tensor | None = None) -> torch.Tensor:
+        """Begin to copy a tensor to the host, into `place` or new memory, for a later `fetch`."""
+        return tensor.cpu() if place is None else place.copy_(tensor)
+
+    def fetch(self, parked: Sequence[torch.Tensor]) -> Callable[[], list[torch.Tensor]]:
+        """Begin to copy parked tensors to the device. The result returns them, for the operations after its call.
+        The last of those operations must be followed by a `park`, before the tensors are freed."""
+        return lambda: [tensor.to(self.device) for tensor in parked]
 
     def host(self, count: int, dtype: torch.dtype = torch.float32) -> torch.Tensor:
         """Return host memory, until `release`."""
@@ -77,6 +76,10 @@ class Device:
     def scratch(self, count: int, dtype: torch.dtype = torch.float32) -> torch.Tensor:
         """Return memory on the device, until `release`."""
         return self.host(count, dtype) if self.is_host else torch.empty(count, dtype=dtype, device=self.device)
+
+    def lasting(self, count: int, dtype: torch.dtype = torch.float32) -> torch.Tensor:
+        """Like `scratch`, for memory that is still in use when the script's next step begins."""
+        return self.scratch(count, dtype)
 
     def release(self, *tensors: torch.Tensor) -> None:
         """Give memory back. It is reused once the copies that have begun are complete."""
@@ -135,9 +138,6 @@ class Device:
             memory.madvise(mmap.MADV_HUGEPAGE)
         return torch.frombuffer(memory, dtype=torch.uint8)
 
-    def _has_room(self, _size: int) -> bool:
-        return False
-
     def _done(self) -> int:
         return self._ticket
 
@@ -147,24 +147,67 @@ class Device:
 
 class Cuda(Device):
     """Copies on a stream of its own. Each copy is followed by one of its ticket into pinned memory, where the transfer
-    thread sees it without a CUDA call."""
+    thread sees it without a CUDA call. Parked tensors use a second stream, whose order is all that they need."""
 
     def __init__(self, device: torch.device) -> None:
         super().__init__(device)
         self._stream, self._stepped = torch.cuda.Stream(device), torch.cuda.Event()
         self._arrived = torch.empty(1, dtype=torch.int64, device="cpu", pin_memory=True).zero_()
-        self._slab = torch.empty(0, dtype=torch.float32, device="cpu")  # Pinned memory for further base copies.
-        self._bases: dict[int, torch.Tensor] = {}  # By address.
+        self._bus, self._aside = torch.cuda.Stream(device), torch.cuda.Stream(device)
+        self._slab, self._parked_count = torch.empty(0, dtype=torch.float32, device="cpu"), 0
+        self._failures = self._statistics()["num_ooms"]
+        self._peak, self._left = -1, 0
 
-    def host_base(self, count: int, total: int) -> torch.Tensor:
+    def parking(self, count: int, total: int) -> torch.Tensor:
         # PyTorch rounds pinned allocations up to a power of two, so fragments share slabs of such sizes.
         if count > len(self._slab):
-            left = max(total - sum(map(len, self._bases.values())), 1)
+            left = max(total - self._parked_count, 1)
             self._slab = self._allocate(4 << max(left.bit_length() - 1, (count - 1).bit_length())).view(torch.float32)
-        base, self._slab = self._slab[:count], self._slab[count:]
-        if count:
-            self._bases[base.data_ptr()] = base
-        return base
+        place, self._slab, self._parked_count = self._slab[:count], self._slab[count:], self._parked_count + count
+        return place
+
+    def park(self, tensor: torch.Tensor, place: torch.Tensor | None = None) -> torch.Tensor:
+        place = torch.empty_like(tensor, device="cpu", pin_memory=True) if place is None else place
+        with self._on_bus():
+            place.copy_(tensor, non_blocking=True)
+        tensor.record_stream(self._bus)
+        return place
+
+    def fetch(self, parked: Sequence[torch.Tensor]) -> Callable[[], list[torch.Tensor]]:
+        # The `park` after their use makes the bus wait, so the next fetch can reuse this memory at once.
+        with self._on_bus():
+            fetched = [tensor.to(self.device, non_blocking=True) for tensor in parked]
+        arrived = self._bus.record_event()
+
+        def result() -> list[torch.Tensor]:
+            torch.cuda.current_stream(self.device).wait_event(arrived)
+            return fetched
+        return result
+
+    def lasting(self, count: int, dtype: torch.dtype = torch.float32) -> torch.Tensor:
+        # PyTorch caches memory by stream. A piece of the script's cache would split a block that its next step needs.
+        with torch.cuda.stream(self._aside):
+            memory = self.scratch(count, dtype)
+        current = torch.cuda.current_stream(self.device)
+        current.wait_stream(self._aside)  # PyTorch has few streams, so the script may have been given this one too.
+        memory.record_stream(current)
+        return memory
+
+    def memory_left(self) -> tuple[int, bool]:
+        """Return the bytes that were free at this process's peak, and whether an allocation has failed."""
+        statistics = self._statistics()
+        reserved = statistics["reserved_bytes"]["all"]
+        if reserved["peak"] != self._peak:  # Most steps spare the call of the driver.
+            self._peak = reserved["peak"]
+            free, total = torch.cuda.mem_get_info(self.device)
+            allowed = int(total * torch.cuda.get_per_process_memory_fraction(self.device))
+            self._left = min(free + reserved["current"], allowed) - self._peak
+        return self._left, statistics["num_ooms"] > self._failures
+
+    def trim(self) -> None:
+        """Give back all cached memory, such as what the copies leave behind when they move. This waits for the device."""
+        self._slab, self._parked_count = self._slab.new_empty(0), 0
+        pytorch.empty_caches(self.device)
 
     def download(self, tensor: torch.Tensor) -> torch.Tensor:
         out = self.host(len(tensor), tensor.dtype)
@@ -177,7 +220,7 @@ class Cuda(Device):
     def upload(self, tensor: torch.Tensor) -> torch.Tensor:
         # A copy from pageable memory would make the host wait for the stream.
         address = tensor.data_ptr()
-        is_pinned = address in self._bases or any(buffer.address == address for buffer in self._buffers)
+        is_pinned = any(buffer.address == address for buffer in self._buffers)
         pinned = tensor if is_pinned else self.host(len(tensor), tensor.dtype).copy_(tensor)
         with self._copying():
             out = torch.empty_like(tensor, device=self.device).copy_(pinned, non_blocking=True)
@@ -203,6 +246,13 @@ class Cuda(Device):
             return True  # After an error nothing finishes.
         return is_busy
 
+    def _on_bus(self) -> contextlib.AbstractContextManager[None]:
+        self._bus.wait_stream(torch.cuda.current_stream(self.device))
+        return torch.cuda.stream(self._bus)
+
+    def _statistics(self) -> dict[str, Any]:
+        return torch.cuda.memory_stats_as_nested_dict(self.device)
+
     @contextlib.contextmanager
     def _copying(self) -> Iterator[None]:
         with torch.cuda.stream(self._stream):
@@ -213,14 +263,17 @@ class Cuda(Device):
     def _allocate(self, size: int) -> torch.Tensor:
         return torch.empty(size, dtype=torch.uint8, device="cpu", pin_memory=True)
 
-    def _has_room(self, size: int) -> bool:
-        return bool(size <= DEVICE_SHARE_MAX * torch.cuda.get_device_properties(self.device).total_memory)
-
     def _done(self) -> int:
         return int(self._arrived)
 
     def _check(self) -> None:
         self._stream.query()
+
+
+def host_memory_left() -> int:
+    left = library.U64()
+    library.call("available_memory", left)
+    return left.value
 
 
 def check_gpu() -> None:

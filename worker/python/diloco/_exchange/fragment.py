@@ -1,4 +1,4 @@
-"""One rank's part of a fragment: its base copy, and the arithmetic of diloco_task in worker/link/diloco.h.
+"""One rank's part of a fragment, and the arithmetic of diloco_task in worker/link/diloco.h.
 
 The results have the same bits as those of worker/link/core/arithmetic.c. There is no residual array: what a push did
 not carry stays in parameters - base. Only `read` and `write` touch the model."""
@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import ctypes
 import functools
+import operator
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
@@ -16,12 +17,14 @@ from .._core import library
 from .._libraries import pytorch
 from ..parameters import Exchanged
 from . import codec as _codec
+from .low_bits import LowBits
 from .orthogonal import Matrices
 from .relay import split_message
 from .spans import CutStrips, Spans
-from .strips import Share, Strip
+from .strips import Share, Strip, ranges
 
 HOST_CHUNK_BLOCKS = 512  # Decoded values stay in the cache until they are added.
+OVERWRITE = library.Task()
 
 
 class Push(NamedTuple):
@@ -30,20 +33,33 @@ class Push(NamedTuple):
     message: torch.Tensor
     original: torch.Tensor | None = None
 
+    @property
+    def tensors(self) -> list[torch.Tensor]:
+        return [self.message] if self.original is None else [self.message, self.original]
+
 
 class Fragment:
-    """`share` of `tensors`, of which this rank holds `boxes`. The base copy is on `device`; None is host memory,
-    which the caller may provide as `base`."""
+    """`share` of `tensors`, of which this rank holds `boxes`. `is_native`: libdiloco's codecs work on host memory.
+
+    The caller keeps the fragment's *copies*, an array of `copies_count` floats: see `split`."""
 
     def __init__(self, share: Share, tensors: Sequence[Exchanged], boxes: Sequence[shards.Box],
-                 device: torch.device | None, base: torch.Tensor | None = None) -> None:
+                 is_native: bool) -> None:
         self.share, self._tensors, self._boxes = share, tensors, boxes
-        self.base = torch.empty(share.count, dtype=torch.float32, device=device or "cpu") if base is None else base
-        self.has_base = False
         self.has_buffers = any(tensors[cut.tensor].is_buffer for cut, _ in share.cuts)
-        self._spans, self._matrices = Spans(share, tensors, boxes), Matrices(share, tensors)
-        self._encode = _codec.native_encode if device is None else _codec.encode
-        self._decode = _codec.native_decode if device is None else _codec.decode
+        exact, rounded = ([one for one in share.cuts if tensors[one[0].tensor].is_rounded == wanted]
+                          for wanted in (False, True))
+        self._exact, self._rounded = Spans(share, exact, tensors, boxes), Spans(share, rounded, tensors, boxes)
+        self._low_bits, self._matrices = LowBits(rounded, tensors), Matrices(share, tensors)
+        self.copies_count = share.count + self._low_bits.count
+        self._weights = ranges(strip for cut, own in share.cuts if not tensors[cut.tensor].is_buffer for strip in own)
+        self._loose_matrices = ranges(strip for strip in self._matrices.strips if not strip.is_whole)
+        self._encode = _codec.native_encode if is_native else _codec.encode
+        self._decode = _codec.native_decode if is_native else _codec.decode
+
+    def split(self, copies: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
+        """Return the base copy, and the low bits of 16-bit parameters."""
+        return copies[:self.share.count], copies[self.share.count:]
 
     def encode(self, codec: int, values: torch.Tensor, message: torch.Tensor) -> None:
         encoded, loose = split_message(self.share, codec, message)
@@ -60,69 +76,92 @@ class Fragment:
             original.copy_(values)
             self._matrices.orthogonalize(values, task.side, base if task.flags & library.FAITHFUL else None)
 
-    def stage(self, task: library.Task, update: torch.Tensor, push: Push | None, anchor: torch.Tensor) -> None:
-        """Advance the base copy by the message `update`, and fill `anchor` for `write`. For weights that are rebased it
-        gets base - anchor, so that `write` needs one pass."""
+    def stage(self, task: library.Task, update: torch.Tensor, push: Push | None, base: torch.Tensor,
+              anchor: torch.Tensor) -> None:
+        """Advance `base` by the message `update`, and fill `anchor` for `write`. For weights that are rebased it gets
+        base - anchor, so that `write` needs one pass."""
         whole = self.share.whole_count
         encoded, loose = split_message(self.share, task.codec, update)
         fresh, pushed = loose.split_with_sizes((self.share.loose_count,) * 2)
         if task.flags & library.MERGED:
             assert push is not None
-            self._decode(push.codec, split_message(self.share, push.codec, push.message)[0], anchor[:whole])
-            anchor[whole:] = pushed
-            if push.original is not None:
-                for strip in self._matrices.strips:
-                    strip.of_flat(anchor).copy_(strip.of_flat(push.original))
-            torch.sub(self.base, anchor, out=anchor)
+            self._subtract_push(push, pushed, base, anchor)
         elif task.flags & library.REBASE:
-            anchor.copy_(self.base)
+            anchor.copy_(base)
         if task.flags & library.DIFFERENCE:
-            self._add(task.codec, encoded)
-            self.base[whole:].add_(fresh)
+            self._add(task.codec, encoded, base[:whole])
+            base[whole:].add_(fresh)
         else:
-            self._decode(task.codec, encoded, self.base[:whole])
-            self.base[whole:] = fresh
-        self.has_base = True
-        if task.flags & library.REBASE and not self.has_buffers:
-            torch.sub(self.base, anchor, out=anchor)
-        elif task.flags & library.REBASE:
-            for cut, strips in self.share.cuts:
-                for strip in () if self._tensors[cut.tensor].is_buffer else strips:
-                    torch.sub(strip.of_flat(self.base), strip.of_flat(anchor), out=strip.of_flat(anchor))
+            self._decode(task.codec, encoded, base[:whole])
+            base[whole:] = fresh
+        for part in self._weights if task.flags & library.REBASE else ():
+            torch.sub(base[part], anchor[part], out=anchor[part])
 
-    def _add(self, codec: int, encoded: torch.Tensor) -> None:
-        if not self.share.whole_count:
+    def _subtract_push(self, push: Push, loose: torch.Tensor, base: torch.Tensor, out: torch.Tensor) -> None:
+        """Set `out` to the base copy minus the push. Orthogonalized matrices count with their original values."""
+        whole = self.share.whole_count
+        plain = whole if push.original is None else self.share.plain_count
+        self._decode(push.codec, push.message[:plain // _codec.BLOCK * _codec.BLOCK_BYTES[push.codec]], out[:plain])
+        torch.sub(base[:plain], out[:plain], out=out[:plain])
+        torch.sub(base[whole:], loose, out=out[whole:])
+        if push.original is not None:
+            for part in (slice(plain, whole), *self._loose_matrices):
+                torch.sub(base[part], push.original[part], out=out[part])
+
+    def _add(self, codec: int, encoded: torch.Tensor, base: torch.Tensor) -> None:
+        if not len(base):
             return
-        blocks = HOST_CHUNK_BLOCKS if self.base.device.type == "cpu" else _codec.CHUNK_BLOCKS
-        parts = self.base[:self.share.whole_count].split(blocks * _codec.BLOCK)
+        blocks = HOST_CHUNK_BLOCKS if base.device.type == "cpu" else _codec.CHUNK_BLOCKS
+        parts = base.split(blocks * _codec.BLOCK)
         decoded = torch.empty_like(parts[0])
         for part, data in zip(parts, encoded.split(blocks * _codec.BLOCK_BYTES[codec])):
             self._decode(codec, data, decoded[:len(part)])
             part.add_(decoded[:len(part)])
 
-    def read(self, out: torch.Tensor) -> None:
-        """Copy the parameters into a flat array."""
-        spans, places, others = self._spans.views(out)
+    def read(self, out: torch.Tensor, low: torch.Tensor | None) -> None:
+        """Copy the parameters into a flat array. `low` is None before the first update."""
+        self._read(self._exact, out)
+        self._read(self._rounded, out)
+        if low is not None and self._rounded.cuts:
+            self._low_bits.add(out, low)
+
+    def write(self, task: library.Task, copies: torch.Tensor, anchor: torch.Tensor, is_training: bool) -> None:
+        """Change the parameters in place. `is_training`: another step follows."""
+        base, low = self.split(copies)
+        self._write(self._exact, task, base, anchor, is_training)
+        if not self._rounded.cuts:
+            return
+        values = torch.empty_like(base)
+        if not _overwrites(task, library.WEIGHT):
+            self._read(self._rounded, values)
+            self._low_bits.add(values, low)
+        for part, _ in self._low_bits.ranges:
+            _apply(task, library.WEIGHT, operator.itemgetter(part), values[part], base, anchor)
+        for cut, strips in self._rounded.cuts:
+            if (bounds := self._tensors[cut.tensor].bounds) is not None:
+                for part in ranges(strips):
+                    values[part].clamp_(*bounds)
+        self._write(self._rounded, OVERWRITE, values, values, is_training)
+        self._low_bits.take(values, low)
+
+    def _read(self, which: Spans, out: torch.Tensor) -> None:
+        spans, places, others = which.views(out)
         pytorch.copy_each(places, spans)
         for _, strips, own in self._cuts(others, lambda _: True):
             dense = own.contiguous()
             for strip in strips:
                 strip.of_flat(out).copy_(strip.of_cut(dense))
 
-    def write(self, task: library.Task, base: torch.Tensor, anchor: torch.Tensor, is_training: bool) -> None:
-        """Change the parameters in place. `is_training`: another step follows."""
-        if task.flags & library.MIX:
-            others = self.share.cuts
-        elif task.flags & library.REBASE:
-            spans, corrections, others = self._spans.views(anchor)
-            pytorch.add_each(spans, corrections)
-        else:
-            spans, merged, others = self._spans.views(base)
-            pytorch.copy_each(spans, merged)
+    def _write(self, which: Spans, task: library.Task, base: torch.Tensor, anchor: torch.Tensor,
+               is_training: bool) -> None:
+        others = which.cuts
+        if not task.flags & library.MIX:
+            spans, sources, others = which.views(anchor if task.flags & library.REBASE else base)
+            (pytorch.add_each if task.flags & library.REBASE else pytorch.copy_each)(spans, sources)
         for cut, strips, own in self._cuts(others, lambda entry: not _overwrites(task, entry.role)):
             entry, dense = self._tensors[cut.tensor], own.contiguous()
             for strip in strips:
-                _apply(task, entry.role, strip, strip.of_cut(dense), base, anchor)
+                _apply(task, entry.role, strip.of_flat, strip.of_cut(dense), base, anchor)
             if dense is not own:
                 own.copy_(dense)
             if entry.follower is not None:
@@ -147,10 +186,11 @@ def _overwrites(task: library.Task, role: int) -> bool:
     return not task.flags & library.MIX and (not task.flags & library.REBASE or role == library.DISCRETE)
 
 
-def _apply(task: library.Task, role: int, strip: Strip, own: torch.Tensor, base: torch.Tensor,
-           anchor: torch.Tensor) -> None:
+def _apply(task: library.Task, role: int, select: Callable[[torch.Tensor], torch.Tensor], own: torch.Tensor,
+           base: torch.Tensor, anchor: torch.Tensor) -> None:
+    """Update `own`, which is the part of a tensor that `select` takes from a flat array."""
     def of(flat: torch.Tensor) -> torch.Tensor:
-        return strip.of_flat(flat).to(own.device)
+        return select(flat).to(own.device)
 
     if task.flags & library.MIX:
         target = of(base) + (own - of(anchor)) if task.flags & library.MERGED else of(base)

@@ -78,6 +78,9 @@ def _blocks(matrices: torch.Tensor, side: int, base: torch.Tensor | None) -> lis
     count, rows, columns = matrices.shape
     is_idle = (norms := _norms(matrices)) < IDLE_NORM * norms.amax() if count > 1 else None
     parts = block_count(rows, columns, side)
+    if count == 1 and rows % parts == 0:  # Equal blocks are a stack of their own, which needs no copy.
+        shape = count, rows, columns = parts, rows // parts, columns
+        matrices, base, parts = matrices.view(shape), None if base is None else base.view(shape), 1
     most = max(BATCH_ELEMENTS_MAX // max(-(-rows // parts) * columns, 1), 1)
     blocks: list[_Block] = []
     for some in (slice(first, first + most) for first in range(0, count, most)):
@@ -106,16 +109,19 @@ def _batches(blocks: Sequence[_Block]) -> Iterator[list[_Block]]:
 
 
 def _iterate(batch: Sequence[_Block]) -> None:
+    """The time goes into passes over memory, so the matrices are scaled only after they have been rounded."""
     places, bases, idle = zip(*batch)
-    rest, decay = torch.cat(places), None if bases[0] is None else torch.cat(bases)
+    values, decay = places[0] if len(places) == 1 else torch.cat(places), None if bases[0] is None else torch.cat(bases)
+    x = values.to(_product_type(values.device), copy=True, memory_format=torch.contiguous_format)
     if decay is not None:
-        is_untouched = rest.abs() <= arithmetic.NEGLIGIBLE * _largest(rest)
-        share = _decay_share(rest, decay.masked_fill_(is_untouched, 0))
-        rest.addcmul_(decay, share, value=-1)
-    largest = _largest(rest).clamp_(min=NORM_MIN)
-    length = rest.div_(largest).norm(dim=(1, 2), keepdim=True)
-    norm, is_tall = length * largest, rest.shape[1] > rest.shape[2]
-    x = torch.div(rest, length, out=torch.empty_like(rest, dtype=_product_type(rest.device)))
+        is_untouched = x.abs_() <= arithmetic.NEGLIGIBLE * _largest(x)
+        decay.mul_(_decay_share(values, decay.masked_fill_(is_untouched, 0)))
+        torch.sub(values, decay, out=x)
+    largest = _largest(x).clamp_(min=NORM_MIN)
+    norm = _length(x.div_(largest))
+    x.div_(norm.to(x.dtype))
+    norm *= largest
+    is_tall = x.shape[1] > x.shape[2]
     x = x.mT if is_tall else x
     for _ in range(ITERATIONS):
         gram = x @ x.mT
@@ -123,14 +129,18 @@ def _iterate(batch: Sequence[_Block]) -> None:
     x = x.mT if is_tall else x
     if decay is not None:
         x.masked_fill_(is_untouched, 0)
-    scale = norm / torch.linalg.vector_norm(x, dim=(1, 2), keepdim=True, dtype=torch.float32)
-    result = torch.mul(x, scale, out=rest) if decay is None else decay.mul_(share).addcmul_(x, scale)
+    result = x * (norm / _length(x)) if decay is None else decay.addcmul_(x, norm / _length(x))
     is_changed = (norm > NORM_MIN) & (norm < 1 / NORM_MIN)
     if idle[0] is not None:
         is_changed &= ~torch.cat(idle)
     sizes = [len(place) for place in places]
     for place, changes, new in zip(places, is_changed.split_with_sizes(sizes), result.split_with_sizes(sizes)):
         torch.where(changes, new, place, out=place)
+
+
+def _length(matrices: torch.Tensor) -> torch.Tensor:
+    length: torch.Tensor = torch.linalg.vector_norm(matrices, dim=(1, 2), keepdim=True, dtype=torch.float32)
+    return length
 
 
 def _decay_share(matrices: torch.Tensor, held: torch.Tensor) -> torch.Tensor:

@@ -3,19 +3,19 @@
 Rank 0 gets a task between two steps and passes it on, so all ranks snapshot and apply at the same step. The rest
 overlaps the following steps:
 
-                        training thread                        transfer thread
-    base on the device  enqueues copy, encode, download        gathers the push
-                        enqueues upload, decode, add           scatters the update, before that
-    base on the host    copies the parameters                  encodes and gathers
-                        adds the correction                    scatters and decodes, before that
+                       training thread                   transfer thread
+    on an accelerator  enqueues copy, encode, download   gathers the push
+                       enqueues upload, decode, add      scatters the update, before that
+    on the CPU         copies the parameters             encodes and gathers
+                       adds the correction               scatters and decodes, before that
 
-A push is orthogonalized just before it is encoded. An accelerator always does that itself, even if the base copy has
-to be uploaded for it, because the host would take longer than the interval."""
+A push is orthogonalized just before it is encoded."""
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import dataclasses
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import torch
@@ -31,24 +31,27 @@ from ..ranks import Ranks
 from ..shards import local
 from . import devices, relay as _relay
 from .fragment import Fragment, Push
+from .placement import Placement
+from .store import Store
 from .strips import Share
 from .transfers import Transfers
 
 OVERLAP_ELEMENTS_MIN = 1 << 18  # One CPU process finishes a smaller fragment faster than it hands it over.
 ORTHOGONAL_COST = 16  # An orthogonalized push is at least so many times the work of a plain one.
 OFFLOADED_ELEMENTS_MAX = 1 << 26  # A rank with more of them on the host is slow to orthogonalize them.
+PREFETCH_DIVISOR = 12  # One in so many fragments is fetched ahead: by default, a step's push and its update.
 Job = Callable[[], None]
 
 
-@dataclasses.dataclass
+@dataclasses.dataclass(eq=False, repr=False)
 class _Flight:
     """A fragment, and the memory that its exchange holds from one task to the next."""
     fragment: Fragment
+    store: Store
     relay: _relay.Leader | _relay.Follower
     entries: list[Exchanged]  # The tensors with a part in the fragment, on any rank.
     job: int = 0  # Its last job on the transfer thread.
-    base_ticket: int = 0  # The last upload of its base copy, which must not change before that is done.
-    push: Push | None = None
+    successor: _Flight | None = None  # The fragment that was pushed after it.
     staged: torch.Tensor | None = None  # In host memory: the anchor, or the update if the device decodes it.
 
 
@@ -63,10 +66,16 @@ class ShardExchange(Tasks):
         self.copies = copies or WeightCopies()
         self.tensors, self._sharded = tensors, sharded
         self.holdings = Holdings(tensors, ranks)
-        self.device = devices.device_of([local(entry.tensor) for entry in tensors])
-        self._elements = sum(box.count for box in self.holdings.boxes[ranks.rank])
-        self.on_device = self.device.keeps_base(4 * self._elements)
-        is_large = self._elements > OFFLOADED_ELEMENTS_MAX
+        # FSDP's CPU offload leaves buffers on the GPU.
+        weights = [entry for entry in tensors if not entry.is_buffer]
+        self.device = devices.device_of([local(entry.tensor) for entry in weights or tensors])
+        counts = [box.count for box in self.holdings.boxes[ranks.rank]]
+        low_bits = sum(count for count, entry in zip(counts, tensors) if entry.is_rounded)
+        self.placement = Placement(4 * (sum(counts) + low_bits), isinstance(self.device, devices.Cuda))
+        self._is_native = self.device.is_host and not self.placement.on_device
+        self._matrices = {index for index, entry in enumerate(tensors) if entry.is_matrix}
+        self._last_pushed: _Flight | None = None
+        is_large = sum(counts) > OFFLOADED_ELEMENTS_MAX
         self._warns_of_offload = is_large and ranks.is_leader and self.device.is_host and torch.cuda.is_initialized()
         self.is_training = False  # Another step follows what is written now.
         self.has_joined = False
@@ -79,8 +88,27 @@ class ShardExchange(Tasks):
         return 0
 
     def obey(self, kind: int, fragment: int, more: bytes) -> int:
-        with torch.inference_mode(False), torch.no_grad():
+        with self._own_modes():
             return super().obey(kind, fragment, more)
+
+    @contextlib.contextmanager
+    def _own_modes(self) -> Iterator[None]:
+        """Keep the modes in which the script calls `step` out of the arithmetic."""
+        with torch.inference_mode(False), torch.no_grad(), torch.autocast(self.device.device.type, enabled=False):
+            yield
+
+    def end_step(self) -> None:
+        """Call after the tasks of each training step."""
+        device, placement = self.device, self.placement
+        if not isinstance(device, devices.Cuda):
+            return
+        with self._own_modes():
+            if placement.may_move:
+                must_move = placement.after_step(*device.memory_left())
+                if must_move and (not placement.on_device or placement.size < devices.host_memory_left()):
+                    self._move_copies(device)
+            if not placement.on_device:
+                self._prefetch()
 
     def end_training(self) -> None:
         """Give the model the merged values of the buffers that kept their own values during training."""
@@ -94,24 +122,32 @@ class ShardExchange(Tasks):
         """Finish what is under way, and free the base copy."""
         self.is_closed = True
         self.transfers.close()
+        for flight in self._flights.values():
+            flight.successor = None
         self._flights.clear()
+        self._last_pushed = None
 
     def _plan(self, runs: list[Run]) -> _Flight:
         held, rank = self.holdings, self._ranks.rank
-        shares = {one: Share(runs, held.shapes, boxes, held.owns[one]) for one, boxes in held.boxes.items()}
+        shares = {one: Share(runs, held.shapes, boxes, held.owns[one], self._matrices)
+                  for one, boxes in held.boxes.items()}
         self.device.floats_max = max(self.device.floats_max, shares[rank].count)
-        home = self.device.device if self.on_device else None
-        base = None if self.on_device else self.device.host_base(shares[rank].count, self._elements)
+        fragment = Fragment(shares[rank], self.tensors, held.boxes[rank], self._is_native)
+        store = Store(self.device, fragment.copies_count, self._parking(fragment.copies_count))
         relay = (_relay.Follower(self._ranks, shares[rank], held.replicas[rank]) if rank
                  else _relay.Leader(self._ranks, [*shares.values()], held.replicas))
         entries = [self.tensors[index] for index in {run[0] for run in runs}]
-        return _Flight(Fragment(shares[rank], self.tensors, held.boxes[rank], home, base), relay, entries)
+        return _Flight(fragment, store, relay, entries)
 
     def _begin(self, task: Task, flight: _Flight) -> int:
         self.transfers.finish(flight.job)
         if task.kind in (library.APPLY, library.RESTORE):
             self._write(task, flight)
             return library.COPIED
+        if task.kind == library.PUSH:
+            if self._last_pushed is not None:
+                self._last_pushed.successor = flight
+            self._last_pushed = flight
         if task.side and self._warns_of_offload:
             self._warns_of_offload = False
             library.log.warning("the exchanged weights are offloaded, so the CPU orthogonalizes them, which can take "
@@ -133,57 +169,58 @@ class ShardExchange(Tasks):
         return library.COPIED
 
     def _send(self, task: Task, flight: _Flight, data: torch.Tensor) -> Job:
-        """Take a snapshot, and return the job that turns it into `data`. The job holds no temporary device memory."""
-        fragment, device, is_push = flight.fragment, self.device, task.kind == library.PUSH
+        """Take a snapshot, and return the job that turns it into `data`. The job holds no device memory."""
+        fragment, device, store, is_push = flight.fragment, self.device, flight.store, task.kind == library.PUSH
+        copies = store.load()[0] if store.is_filled else None
+        base, low = (None, None) if copies is None else fragment.split(copies)
         values = device.scratch(fragment.share.count)
-        if is_push or not fragment.has_base:
+        if is_push or base is None:
             if fragment.has_buffers:
                 reshard(self._sharded)  # Their mirrors look up the module's current tensor.
             self.copies.evaluate()
-            fragment.read(values)
+            fragment.read(values, low)
         else:
-            values.copy_(fragment.base)
-        original = device.scratch(len(values), torch.bfloat16) if task.side else None
-        is_early = self.on_device or (original is not None and not device.is_host)
-        if is_push and is_early:
-            base = fragment.base if self.on_device else self._upload_base(flight)
-            fragment.subtract(base, values, task, original)
-        size = _relay.message_bytes(fragment.share, task.codec)
-        if self.on_device:
-            kept = device.scratch(size, torch.uint8)
-            fragment.encode(task.codec, values, kept)
+            values.copy_(base)
+        original = device.lasting(len(values), torch.bfloat16) if task.side else None
+        message = device.lasting(_relay.message_bytes(fragment.share, task.codec), torch.uint8)
+
+        def compute() -> None:
+            if is_push:
+                assert base is not None
+                fragment.subtract(base, values, task, original)
+            fragment.encode(task.codec, values, message)
             device.release(values)
-            message = arriving = device.download(kept)
-        else:
-            message = kept = device.host(size, torch.uint8)
-            arriving = values if device.is_host else device.download(values)
-            original = original if original is None or device.is_host else device.download(original)
+
+        later = compute if self._is_native else None
+        if later is None:
+            compute()
+        arriving = message if device.is_host else device.download(message)
+        ticket, is_kept = device.ticket(), is_push and device.is_host
         if is_push:
-            self._forget_push(flight)
-            flight.push = Push(task.codec, kept, original)
-        ticket, spent = device.ticket(), [arriving] if is_push else [arriving, kept]
+            store.keep(Push(task.codec, message, original))
+        elif copies is not None:
+            store.save(copies)
 
         def job() -> None:
             device.wait(ticket)
-            if is_push and not is_early:
-                fragment.subtract(fragment.base, arriving, task, original)
-            if not self.on_device:
-                fragment.encode(task.codec, arriving, message)
-            flight.relay.gather(task.codec, message, data, is_push)
-            device.release(*spent)
+            if later is not None:
+                later()
+            flight.relay.gather(task.codec, arriving, data, is_push)
+            if not is_kept:
+                device.release(arriving)
         return job
 
     def _receive(self, task: Task, flight: _Flight, data: torch.Tensor) -> Job:
         """Return the job that brings the update `data` to this rank."""
-        share = flight.fragment.share
-        update = self.device.host(_relay.message_bytes(share, task.codec, loose_arrays=2), torch.uint8)
-        staged = flight.staged = update if self.on_device else self.device.host(share.count)
+        fragment = flight.fragment
+        update = self.device.host(_relay.message_bytes(fragment.share, task.codec, loose_arrays=2), torch.uint8)
+        staged = flight.staged = self.device.host(fragment.share.count) if self._is_native else update
 
         def job() -> None:
             flight.relay.scatter(task.codec, update, data)
-            if not self.on_device:
-                self.device.wait(flight.base_ticket)
-                flight.fragment.stage(task, update, flight.push, staged)
+            if self._is_native:
+                copies, push = flight.store.load()
+                fragment.stage(task, update, push, fragment.split(copies)[0], staged)
                 self.device.release(update)
             if task.flags & library.OVERLAPS:
                 flight.relay.confirm()
@@ -191,19 +228,16 @@ class ShardExchange(Tasks):
 
     def _write(self, task: Task, flight: _Flight) -> None:
         fragment, device, staged = flight.fragment, self.device, flight.staged
-        base = anchor = fragment.base
+        copies, push = flight.store.load()
+        base = anchor = fragment.split(copies)[0]
         if task.kind == library.APPLY:
             assert staged is not None
-            if self.on_device:
-                anchor = device.scratch(fragment.share.count)
-                fragment.stage(task, device.upload(staged), flight.push, anchor)
-            elif task.flags & (library.REBASE | library.MERGED):
-                anchor = device.upload(staged)
-        if not self.on_device and (fragment.has_buffers or not task.flags & library.REBASE):
-            base = self._upload_base(flight)
+            anchor = staged if self._is_native else device.scratch(fragment.share.count)
+            if not self._is_native:
+                fragment.stage(task, device.upload(staged), push, base, anchor)
         reshard(self._sharded)
         with self.copies.following(entry.in_model for entry in flight.entries if self.has_joined):
-            fragment.write(task, base, anchor, self.is_training)
+            fragment.write(task, copies, anchor, self.is_training)
             for entry in flight.entries:
                 entry.clamp()
         for entry in flight.entries:
@@ -213,17 +247,30 @@ class ShardExchange(Tasks):
         if staged is not None:
             device.release(staged, anchor)
         flight.staged = None
-        self._forget_push(flight)
+        flight.store.save(copies)
+        flight.store.keep(None)
 
-    def _upload_base(self, flight: _Flight) -> torch.Tensor:
-        base = self.device.upload(flight.fragment.base)
-        flight.base_ticket = self.device.ticket()
-        return base
+    def _parking(self, count: int) -> torch.Tensor | None:
+        """Return host memory for a fragment's copies, if they belong there."""
+        is_parked = not self.placement.on_device and not self.device.is_host
+        return self.device.parking(count, self.placement.size // 4) if is_parked else None
 
-    def _forget_push(self, flight: _Flight) -> None:
-        if flight.push is not None:
-            self.device.release(*(kept for kept in flight.push[1:] if kept is not None))
-        flight.push = None
+    def _move_copies(self, device: devices.Cuda) -> None:
+        self.placement.moved()
+        for flight in self._flights.values():
+            flight.store.move(self._parking(flight.store.count))
+        device.trim()
+        library.log.info("the exchange keeps its %.3g GB of copies %s", self.placement.size / 1e9,
+                         f"on {device.device}" if self.placement.on_device else "in host memory, to make room")
+
+    def _prefetch(self) -> None:
+        """Fetch the copies of the fragments that have an update, and of those that were pushed next last time."""
+        due, pushed = [flight for flight in self._flights.values() if flight.staged is not None], self._last_pushed
+        most = -(-len(self._flights) // PREFETCH_DIVISOR)
+        while len(due) < most and pushed is not None and (pushed := pushed.successor) is not None:
+            due.append(pushed)
+        for flight in due[:most]:
+            flight.store.prefetch()
 
 
 def reshard(sharded: Sequence[Any]) -> None:

@@ -1,6 +1,6 @@
 """Views the contiguous parts of a fragment with one tensor operation each, so that one fused call can move them all.
 
-Most parts are a *span*: consecutive elements of a plain float32 weight. Slicing and copying each by itself takes more
+Most parts are a *span*: consecutive elements of a plain weight. Slicing and copying each by itself takes more
 time than moving its values, and one kernel launch per part. Views are made anew every time, because scripts and FSDP
 may replace a parameter's storage between steps."""
 from __future__ import annotations
@@ -18,16 +18,18 @@ PLAIN_TYPES = (torch.Tensor, torch.nn.Parameter)
 
 
 class Spans:
-    """The spans in a rank's `share` of `tensors`, of which it holds `boxes`."""
+    """The spans in some `cuts` of a rank's `share` of `tensors`, of which it holds `boxes`."""
 
-    def __init__(self, share: Share, tensors: Sequence[Exchanged], boxes: Sequence[shards.Box]) -> None:
+    def __init__(self, share: Share, cuts: Sequence[CutStrips], tensors: Sequence[Exchanged],
+                 boxes: Sequence[shards.Box]) -> None:
+        self.cuts = cuts
         strips = share.whole + share.loose
         indices = {id(strip): index for index, strip in enumerate(strips)}
         self._sizes = [strip.count for strip in strips]
         self._others: list[CutStrips] = []
         # The cut, its tensor and that tensor's local size, and for each span its offset, size and index in `_sizes`.
         self._cuts: list[tuple[CutStrips, Exchanged, int, list[tuple[int, int, int]]]] = []
-        for cut, own in share.cuts:
+        for cut, own in cuts:
             entry, box = tensors[cut.tensor], boxes[cut.tensor]
             origin = _origin(box, cut.inner)
             is_weight = entry.mirror is None and entry.follower is None and not entry.is_buffer

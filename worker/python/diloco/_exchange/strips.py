@@ -13,7 +13,7 @@ from __future__ import annotations
 import dataclasses
 import itertools
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 
 import torch
 
@@ -63,16 +63,19 @@ class Strip:
 
 class Share:
     """One rank's part of the fragment that consists of `runs`. Its flat arrays hold the whole strips, then the loose
-    ones that it owns, then the other loose ones."""
+    ones that it owns, then the other loose ones. Among the whole strips, those of the tensors in `matrices` come last,
+    from `plain_count` on."""
 
     def __init__(self, runs: Sequence[Run], shapes: Sequence[tuple[int, ...]], boxes: Sequence[shards.Box],
-                 owns: Sequence[bool]) -> None:
+                 owns: Sequence[bool], matrices: Container[int] = ()) -> None:
         starts = [0, *itertools.accumulate(count + -count % BLOCK for _, _, count in runs)]
         self.cuts: list[tuple[shards.Cut, list[Strip]]] = []
         for cut in shards.cuts(runs, shapes, boxes):
             planes = _planes(cut.inner, shapes[cut.tensor], starts[cut.piece] - runs[cut.piece][1], owns[cut.tensor])
             self.cuts.append((cut, [strip for plane in planes for strip in _split(plane)]))
-        strips = [strip for _, strips in self.cuts for strip in strips]
+        strips = [strip for _, own in sorted(self.cuts, key=lambda one: one[0].tensor in matrices) for strip in own]
+        self.plain_count = sum(strip.count for cut, own in self.cuts if cut.tensor not in matrices
+                               for strip in own if strip.is_whole)
         self.whole = [strip for strip in strips if strip.is_whole]
         self.loose = sorted((strip for strip in strips if not strip.is_whole), key=lambda strip: not strip.is_owned)
         self.count = 0
@@ -81,6 +84,15 @@ class Share:
         self.whole_count = sum(strip.count for strip in self.whole)
         self.loose_count = self.count - self.whole_count
         self.owned_loose_count = sum(strip.count for strip in self.loose if strip.is_owned)
+
+
+def ranges(strips: Iterable[Strip]) -> list[slice]:
+    """Return the fewest slices of the rank's flat arrays that hold these strips."""
+    found: list[slice] = []
+    for strip in sorted(strips, key=lambda strip: strip.offset):
+        first = found.pop().start if found and found[-1].stop == strip.offset else strip.offset
+        found.append(slice(first, strip.offset + strip.count))
+    return found
 
 
 def _planes(box: shards.Box, shape: tuple[int, ...], origin: int, is_owned: bool) -> Iterator[Strip]:

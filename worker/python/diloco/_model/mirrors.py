@@ -1,4 +1,4 @@
-"""Float32 mirrors of the tensors that libdiloco cannot exchange in place: buffers and 16-bit parameters.
+"""Float32 mirrors of buffers, which libdiloco cannot exchange in place.
 
 libdiloco reads and writes only the mirror. A part of it is refreshed from the model before it is read, and applied to
 the model after it is written. `view` selects that part from any tensor of the mirror's shape."""
@@ -76,24 +76,3 @@ class BufferMirror:
         large integers, float64, and any table that a bfloat16 broadcast would round."""
         is_rounded_constant = (own == view(self._initial)) & (values == encoded.bfloat16())
         return (values == encoded) | (self.decode(values, own.dtype) == own) | is_rounded_constant
-
-
-class ParameterMirror:
-    """Keeps the low bits of merged values that a 16-bit parameter cannot hold. Without them, each push would pull the
-    merged model back to the rounded values, and small merged steps would never add up."""
-
-    def __init__(self, parameter: torch.Tensor) -> None:
-        self.live = parameter
-        self.values = parameter.detach().float()
-
-    def refresh(self, view: Callable[[torch.Tensor], torch.Tensor]) -> None:
-        values, own = view(self.values), view(self.live).to(self.values.device)
-        low_bits = values - values.to(own.dtype).float()
-        values.copy_(own)
-        # The mirror must round to the parameter, which a tie or a smaller exponent can prevent.
-        for share in (0.999, 1.0):
-            moved = own.float() + share * low_bits
-            values.copy_(torch.where(moved.to(own.dtype) == own, moved, values))
-
-    def apply(self, view: Callable[[torch.Tensor], torch.Tensor], _is_training: bool) -> None:
-        view(self.live).copy_(view(self.values))

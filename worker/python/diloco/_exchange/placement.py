@@ -1,0 +1,51 @@
+"""Decides whether the exchange keeps its copies of the weights on the accelerator or in host memory.
+
+People choose a batch that fills the GPU, and what a step needs is not known before it has run. So the copies begin in
+host memory, and move to the GPU once the script's steps have left twice their size there. If the script later takes
+more than that margin allows, they return to the host for good. Each rank decides for itself."""
+from __future__ import annotations
+
+import os
+
+from .._core.library import Error
+
+MEASURED_STEPS = 2  # An optimizer may create its state at the end of the first step.
+MARGIN = 2  # The copies take at most half of the memory that is free without them.
+
+
+class Placement:
+    """The place of copies of `size` bytes. It only decides, and neither reads a device nor moves anything.
+
+    Attributes:
+        on_device: Where the copies belong now.
+        may_move: Whether `after_step` can still change that.
+    """
+
+    def __init__(self, size: int, is_measurable: bool) -> None:
+        chosen = os.environ.get("DILOCO_BASE_COPY", "")
+        if chosen not in ("", "device", "host"):
+            raise Error(f"DILOCO_BASE_COPY is {chosen!r}: set it to device or host, or leave it unset")
+        self.size, self.on_device, self.may_move = size, chosen == "device", is_measurable and not chosen
+        self._steps = 0
+
+    def begin(self, host_share: float, device_share: float) -> None:
+        """Choose the first place from the shares of the free memory that the exchange would take in each."""
+        if self.may_move:
+            self.on_device = host_share * MARGIN > 1 and device_share < host_share
+
+    def after_step(self, device_left: int, has_run_out: bool) -> bool:
+        """Return whether the copies should move. Call `moved` if they have.
+
+        Args:
+            device_left: The bytes that were still free on the device at the peak of this process.
+            has_run_out: Whether an allocation on the device has failed since the learner was created.
+        """
+        self._steps += 1
+        is_tight = has_run_out or device_left + self.size * self.on_device < MARGIN * self.size
+        if self._steps < MEASURED_STEPS and not is_tight:
+            return False
+        self.may_move = not is_tight
+        return is_tight == self.on_device
+
+    def moved(self) -> None:
+        self.on_device = not self.on_device
