@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Installs the Debian packages that the project needs: deps.sh [GROUP...], groups build, demo, pytorch, test, fuzz,
-# lint, cache, page, sites, regions, vision, cluster, slurm, wheel, release, push, registry and install (default: those
-# of `make test-full`). Says what each missing one is for. Needs root or sudo only when something is missing. The
-# group build is whatever release/check_build_deps.sh cannot compile against, so libraries from conda or
+# lint, cache, kit, page, sites, regions, vision, cluster, slurm, wheel, release, push, registry and install (default:
+# those of `make test-full`). Says what each missing one is for. Needs root or sudo only when something is missing.
+# The group build is whatever release/check_build_deps.sh cannot compile against, so libraries from conda or
 # another prefix count too.
 set -euo pipefail
 
@@ -66,6 +66,7 @@ fuzz clang-22                compiler with libFuzzer
 fuzz libclang-rt-22-dev      its fuzzer and sanitizers
 fuzz llvm-22                 names of functions in findings
 cache ccache                 keeps the objects of make test-full for the next checkout
+kit patchelf                 lets the programs of make gpu-kit find their libraries
 lint clang-format            formatting gate
 lint clang-tidy-22           static analysis gate
 lint shellcheck              gate for shell scripts
