@@ -18,7 +18,7 @@ sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "worker" / 
 from diloco import shards  # noqa: E402
 from diloco._core import arithmetic, library  # noqa: E402
 from diloco._exchange import orthogonal, relay  # noqa: E402
-from diloco._exchange.fragment import Fragment, Push  # noqa: E402
+from diloco._exchange.fragment import Fragment, Push, kinds_of  # noqa: E402
 from diloco._exchange.strips import Share  # noqa: E402
 from diloco.parameters import Exchanged  # noqa: E402
 
@@ -119,8 +119,7 @@ def per_step(shapes: Shapes, ranks: int, fragments: int, interval: int) -> dict[
         tensors = [Exchanged(name, Shard(shape, box), is_embedding=name in ("embed", "head"))
                    for (name, shape), box in zip(shapes.items(), boxes)]
         for number, runs in enumerate(all_runs):
-            share = Share(runs, list(shapes.values()), boxes, [True] * len(boxes),
-                          {index for index, entry in enumerate(tensors) if entry.is_matrix})
+            share = Share(runs, list(shapes.values()), boxes, [True] * len(boxes), kinds_of(tensors))
             key = tuple((cut.inner.size, tensors[cut.tensor].is_matrix) for cut, _ in share.cuts)
             if key not in known and share.count:
                 known[key] = exchange(Fragment(share, tensors, boxes, is_native=False))

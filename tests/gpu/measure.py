@@ -125,7 +125,8 @@ def describe_cost(name, run, figures):
     yield (
         f"  on the training stream within learner.step: "
         f"{1e3 * statistics.mean(figures['inside'][slice(*figures['measured'])]):.2f} ms; pushes per window: "
-        f"{' '.join(str(one['pushes']) for one in windows)}; copies {'on the GPU' if figures['copies_on_gpu'] else 'on the host'}"
+        f"{' '.join(str(one['pushes']) for one in windows)}; "
+        f"copies on the {'GPU' if figures['copies_on_gpu'] else 'host'}"
     )
     alone = plain * figures["steps"]
     phases = {"join": figures["joined"] - figures["prepared"], "last step": figures["inside"][-1],

@@ -174,7 +174,7 @@ class Trial:
             found.append(
                 f"exit code {code}"
                 if code is not None
-                else f"no end; joined {sum('peer' in one for one in leaders)}, steps {[one['steps'] for one in leaders]}"
+                else f"no end; the learners' steps are {[one['steps'] for one in leaders]}"
             )
         if len(leaders) > wanted or (code == 0 and len(trained) != wanted * size):
             found.append(f"{len(leaders)} learners started and {len(trained) // size} trained, instead of {wanted}")

@@ -369,20 +369,40 @@ def test_the_scripts_autocast_does_not_reach_the_exchange(build):
     check(plain == inside and any(plain), "the push depends on autocast")
 
 
+class Count(TorchDispatchMode):
+    kernels = 0
+
+    def __torch_dispatch__(self, operator, _types, arguments=(), options=None):
+        self.kernels += not operator.is_view
+        return operator(*arguments, **(options or {}))
+
+
+def test_buffers_share_their_kernels(build):
+    def kernels(layers):
+        model = torch.nn.Sequential(*(torch.nn.BatchNorm1d(64 << layer % 4) for layer in range(layers))).cuda()
+        tensors = parameters.exchanged(model)
+        runs = [(index, 0, entry.tensor.numel()) for index, entry in enumerate(tensors) if entry.is_buffer]
+        exchange = shard_exchange.ShardExchange(tensors, ranks.Ranks())
+        data, exchange.is_training = torch.ones(sum(-(-count // 256) * 256 for _, _, count in runs)), True
+        for kinds, flags in (((STAGE, APPLY), 0), ((PUSH, STAGE, APPLY), REBASE | MERGED)):
+            with Count() as count:
+                for kind in kinds:
+                    exchange.lead(exchange_tests.make_task(runs, kind, data.view(torch.uint8), flags=flags))
+        return count.kernels
+
+    few, many = in_forks(build, [functools.partial(kernels, layers) for layers in (4, 52)])
+    check(many - few < 8 * 48, f"{few} kernels for 4 batch norms, and {many} for 52")
+
+
 def test_a_two_bit_exchange_launches_few_kernels(_build):
     """A rank of eight has 42 million values of a fragment of 8 billion parameters."""
-    class Count(TorchDispatchMode):
-        def __torch_dispatch__(self, operator, _types, arguments=(), options=None):
-            kernels.extend([] if operator.is_view else [operator])
-            return operator(*arguments, **(options or {}))
-
-    kernels, blocks = [], 8 * 10**9 // 24 // 8 // codec.BLOCK
+    blocks = 8 * 10**9 // 24 // 8 // codec.BLOCK
     values, data = torch.empty(blocks * 256, device="meta"), torch.empty(blocks * 68, dtype=torch.uint8, device="meta")
-    with Count():
+    with Count() as count:
         codec.encode(codec.INT2, values, data)
         for _ in range(2):
             codec.decode(codec.INT2, data, values)
-    check(len(kernels) < 120, f"{len(kernels)} kernels")
+    check(count.kernels < 120, f"{count.kernels} kernels")
 
 
 # --- results ---
@@ -473,4 +493,4 @@ if __name__ == "__main__":
           test_a_model_may_move_or_be_graphed_after_the_learner_is_created,
           test_the_devices_time_counts_as_the_step, test_a_two_bit_exchange_launches_few_kernels,
           test_a_captured_step_has_the_scripts_own_rate, test_damaged_state_is_reset_under_a_captured_graph,
-          test_the_scripts_autocast_does_not_reach_the_exchange])
+          test_the_scripts_autocast_does_not_reach_the_exchange, test_buffers_share_their_kernels])

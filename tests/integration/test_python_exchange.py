@@ -264,8 +264,33 @@ def test_what_depends_on_a_parameter_follows_its_update(build):
     module.reshard.assert_called_once()
 
 
+def test_16_bit_parameters_are_exchanged_with_their_low_bits(build):
+    use_library(build)
+    torch.manual_seed(0)
+    dtypes = torch.bfloat16, torch.float32, torch.float16, torch.bfloat16
+    model = torch.nn.ParameterList([torch.zeros(2, 8, 4, 4, dtype=dtype, device=DEVICE) for dtype in dtypes])
+    model[0].data = model[0].data.contiguous(memory_format=torch.channels_last)
+    tensors = parameters.exchanged(model, in_place=set(map(id, model)), bounds={"3": (None, 1.5)})
+    exchange, runs = shard_exchange.ShardExchange(tensors, ranks.Ranks()), [(index, 0, 256) for index in range(4)]
+
+    def run(kinds, data, flags=0):
+        for kind in kinds:
+            exchange.lead(make_task(runs, kind, data.view(-1).view(torch.uint8), flags=flags))
+        return data
+
+    for flags in (0, REBASE, MIX):
+        merged = run((STAGE, APPLY), 1 + torch.randint(1 << 20, (4, 256)) / (1 << 20) * (flags != REBASE) / 2, flags)
+        check(all(one.cpu().flatten().equal(row.to(one.dtype)) for one, row in zip(model, merged)), f"flags {flags}")
+        check(not run([PUSH], torch.ones(4, 256)).any(), f"flags {flags}: rounding was pushed as training")
+    model[0].detach().zero_()
+    check(run([PUSH], torch.ones(4, 256))[0].equal(merged[0]), "a pruned weight has kept its low bits")
+    merged = run((STAGE, APPLY), torch.full((4, 256), 1.7))
+    check(run([PUSH], torch.ones(4, 256))[3].equal(merged[3] - 1.5), "a clamped weight has kept its low bits")
+
+
 if __name__ == "__main__":
     main([test_tensor_codecs_give_the_bits_of_the_library, test_only_the_edges_of_a_shard_are_loose,
           test_any_sharding_gives_the_bits_of_whole_tensors,
           test_any_sharding_orthogonalizes_and_rebases_on_the_original, test_rank_0_sends_an_update_once_to_its_replicas,
-          test_what_depends_on_a_parameter_follows_its_update, test_rank_0_serves_its_ranks_at_once])
+          test_what_depends_on_a_parameter_follows_its_update, test_rank_0_serves_its_ranks_at_once,
+          test_16_bit_parameters_are_exchanged_with_their_low_bits])

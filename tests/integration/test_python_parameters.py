@@ -18,7 +18,7 @@ from lib.torch_learner import Model  # noqa: E402
 
 import diloco  # noqa: E402
 from diloco import chance, library, optimizer, parameters, ranks  # noqa: E402
-from diloco._model.mirrors import BufferMirror  # noqa: E402
+from diloco._model import mirrors  # noqa: E402
 from diloco._state.optimizer_state import OptimizerState  # noqa: E402
 from diloco.learner import Notice  # noqa: E402
 
@@ -135,11 +135,11 @@ def test_running_averages(_build):
     check(roles == {"1.running_mean": library.BUFFER, "1.running_var": library.BUFFER, "1.num_batches_tracked": library.DISCRETE},
           f"{roles}")
     model[1].running_var.fill_(3)
-    mirror = BufferMirror(model[1], "running_var")
+    mirror = mirrors.BufferMirror(model[1], "running_var")
     model[1].running_var[0] = 2  # In float32, it is not the square of its root.
-    mirror.refresh(lambda whole: whole)
+    mirrors.refresh([(mirror, lambda whole: whole)])
     for is_training, trained in ((True, 2), (False, mirror.values[0].square().item())):
-        mirror.apply(lambda whole: whole, is_training)
+        mirrors.apply([(mirror, lambda whole: whole)], is_training)
         check(model[1].running_var.tolist() == [trained, 3], f"{is_training}: {model[1].running_var.tolist()}")
 
 

@@ -205,7 +205,7 @@ class Cuda(Device):
         return self._left, statistics["num_ooms"] > self._failures
 
     def trim(self) -> None:
-        """Give back all cached memory, such as what the copies leave behind when they move. This waits for the device."""
+        """Wait for the device, and give back all cached memory, such as what the copies leave when they move."""
         self._slab, self._parked_count = self._slab.new_empty(0), 0
         pytorch.empty_caches(self.device)
 

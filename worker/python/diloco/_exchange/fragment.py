@@ -15,16 +15,23 @@ import torch
 from .. import shards
 from .._core import library
 from .._libraries import pytorch
+from .._model import mirrors
 from ..parameters import Exchanged
 from . import codec as _codec
 from .low_bits import LowBits
 from .orthogonal import Matrices
 from .relay import split_message
 from .spans import CutStrips, Spans
-from .strips import Share, Strip, ranges
+from .strips import Share, ranges
 
 HOST_CHUNK_BLOCKS = 512  # Decoded values stay in the cache until they are added.
 OVERWRITE = library.Task()
+ROLES = (library.EMBEDDING, library.BUFFER, library.DISCRETE, library.WEIGHT)
+
+
+def kinds_of(tensors: Sequence[Exchanged]) -> list[int]:
+    """Return the `kinds` of a Share. Matrices come last, so that the rest of a push can be decoded without them."""
+    return [ROLES.index(entry.role) + entry.is_matrix for entry in tensors]
 
 
 class Push(NamedTuple):
@@ -47,13 +54,23 @@ class Fragment:
                  is_native: bool) -> None:
         self.share, self._tensors, self._boxes = share, tensors, boxes
         self.has_buffers = any(tensors[cut.tensor].is_buffer for cut, _ in share.cuts)
-        exact, rounded = ([one for one in share.cuts if tensors[one[0].tensor].is_rounded == wanted]
-                          for wanted in (False, True))
-        self._exact, self._rounded = Spans(share, exact, tensors, boxes), Spans(share, rounded, tensors, boxes)
-        self._low_bits, self._matrices = LowBits(rounded, tensors), Matrices(share, tensors)
-        self.copies_count = share.count + self._low_bits.count
+        direct: list[CutStrips] = []
+        rounded: list[CutStrips] = []
+        buffers: list[CutStrips] = []
+        for one in share.cuts:
+            entry = tensors[one[0].tensor]
+            (rounded if entry.is_rounded else buffers if entry.is_buffer or entry.mirror else direct).append(one)
+        # Float32 weights are updated in place. The others are converted, and updated together in a flat array.
+        self._direct, self._rounded, self._buffers = (Spans(share, cuts, tensors, boxes)
+                                                      for cuts in (direct, rounded, buffers))
+        self._converted = [(role, part) for role in ROLES for part in ranges(
+            strip for cut, own in rounded + buffers if tensors[cut.tensor].role == role for strip in own)]
         self._weights = ranges(strip for cut, own in share.cuts if not tensors[cut.tensor].is_buffer for strip in own)
-        self._loose_matrices = ranges(strip for strip in self._matrices.strips if not strip.is_whole)
+        self._low_bits, self._matrices = LowBits(rounded, tensors), Matrices(share, tensors)
+        self._matrix_ranges = ranges(self._matrices.strips)
+        self._plain_end = max((strip.offset + strip.count for cut, own in share.cuts for strip in own
+                               if strip.is_whole and not tensors[cut.tensor].is_matrix), default=0)
+        self.copies_count = share.count + self._low_bits.count
         self._encode = _codec.native_encode if is_native else _codec.encode
         self._decode = _codec.native_decode if is_native else _codec.decode
 
@@ -100,12 +117,12 @@ class Fragment:
     def _subtract_push(self, push: Push, loose: torch.Tensor, base: torch.Tensor, out: torch.Tensor) -> None:
         """Set `out` to the base copy minus the push. Orthogonalized matrices count with their original values."""
         whole = self.share.whole_count
-        plain = whole if push.original is None else self.share.plain_count
+        plain = whole if push.original is None else self._plain_end
         self._decode(push.codec, push.message[:plain // _codec.BLOCK * _codec.BLOCK_BYTES[push.codec]], out[:plain])
         torch.sub(base[:plain], out[:plain], out=out[:plain])
         torch.sub(base[whole:], loose, out=out[whole:])
         if push.original is not None:
-            for part in (slice(plain, whole), *self._loose_matrices):
+            for part in self._matrix_ranges:
                 torch.sub(base[part], push.original[part], out=out[part])
 
     def _add(self, codec: int, encoded: torch.Tensor, base: torch.Tensor) -> None:
@@ -120,62 +137,65 @@ class Fragment:
 
     def read(self, out: torch.Tensor, low: torch.Tensor | None) -> None:
         """Copy the parameters into a flat array. `low` is None before the first update."""
-        self._read(self._exact, out)
-        self._read(self._rounded, out)
-        if low is not None and self._rounded.cuts:
-            self._low_bits.add(out, low)
+        self._read(self._direct, out)
+        if self._converted:
+            self._read_converted(out, low)
 
     def write(self, task: library.Task, copies: torch.Tensor, anchor: torch.Tensor, is_training: bool) -> None:
         """Change the parameters in place. `is_training`: another step follows."""
         base, low = self.split(copies)
-        self._write(self._exact, task, base, anchor, is_training)
-        if not self._rounded.cuts:
+        self._write(self._direct, task, base, anchor)
+        if not self._converted:
             return
         values = torch.empty_like(base)
         if not _overwrites(task, library.WEIGHT):
-            self._read(self._rounded, values)
-            self._low_bits.add(values, low)
-        for part, _ in self._low_bits.ranges:
-            _apply(task, library.WEIGHT, operator.itemgetter(part), values[part], base, anchor)
+            self._read_converted(values, low)
+        for role, part in self._converted:
+            _apply(task, role, operator.itemgetter(part), values[part], base, anchor)
         for cut, strips in self._rounded.cuts:
             if (bounds := self._tensors[cut.tensor].bounds) is not None:
                 for part in ranges(strips):
                     values[part].clamp_(*bounds)
-        self._write(self._rounded, OVERWRITE, values, values, is_training)
+        for which in (self._rounded, self._buffers):
+            self._write(which, OVERWRITE, values, values)
         self._low_bits.take(values, low)
+        mirrors.apply(self._mirrors(), is_training)
+
+    def _read_converted(self, out: torch.Tensor, low: torch.Tensor | None) -> None:
+        mirrors.refresh(self._mirrors())
+        for which in (self._rounded, self._buffers):
+            self._read(which, out)
+        if low is not None:
+            self._low_bits.add(out, low)
 
     def _read(self, which: Spans, out: torch.Tensor) -> None:
         spans, places, others = which.views(out)
         pytorch.copy_each(places, spans)
-        for _, strips, own in self._cuts(others, lambda _: True):
-            dense = own.contiguous()
+        for cut, strips in others:
+            dense = self._view(cut, self._tensors[cut.tensor].tensor).contiguous()
             for strip in strips:
                 strip.of_flat(out).copy_(strip.of_cut(dense))
 
-    def _write(self, which: Spans, task: library.Task, base: torch.Tensor, anchor: torch.Tensor,
-               is_training: bool) -> None:
+    def _write(self, which: Spans, task: library.Task, base: torch.Tensor, anchor: torch.Tensor) -> None:
         others = which.cuts
         if not task.flags & library.MIX:
             spans, sources, others = which.views(anchor if task.flags & library.REBASE else base)
             (pytorch.add_each if task.flags & library.REBASE else pytorch.copy_each)(spans, sources)
-        for cut, strips, own in self._cuts(others, lambda entry: not _overwrites(task, entry.role)):
-            entry, dense = self._tensors[cut.tensor], own.contiguous()
+        for cut, strips in others:
+            entry = self._tensors[cut.tensor]
+            own = self._view(cut, entry.tensor)
+            dense = own.contiguous()
             for strip in strips:
                 _apply(task, entry.role, strip.of_flat, strip.of_cut(dense), base, anchor)
             if dense is not own:
                 own.copy_(dense)
             if entry.follower is not None:
                 self._view(cut, entry.follower).copy_(own)
-            if entry.mirror is not None:
-                entry.mirror.apply(functools.partial(self._view, cut), is_training)
 
-    def _cuts(self, cuts: Sequence[CutStrips],
-              is_read: Callable[[Exchanged], bool]) -> Iterator[tuple[shards.Cut, list[Strip], torch.Tensor]]:
-        for cut, strips in cuts:
-            entry = self._tensors[cut.tensor]
-            if entry.mirror is not None and is_read(entry):
-                entry.mirror.refresh(functools.partial(self._view, cut))
-            yield cut, strips, self._view(cut, entry.tensor)
+    def _mirrors(self) -> Iterator[mirrors.Part]:
+        for cut, _ in self._buffers.cuts:
+            if (mirror := self._tensors[cut.tensor].mirror) is not None:
+                yield mirror, functools.partial(self._view, cut)
 
     def _view(self, cut: shards.Cut, tensor: torch.Tensor) -> torch.Tensor:
         return self._boxes[cut.tensor].view(shards.local(tensor), cut.inner)

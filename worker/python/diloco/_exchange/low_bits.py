@@ -19,15 +19,14 @@ class LowBits:
     """The 16-bit parameters that a rank holds in `cuts`. `values` is the rank's flat array of the fragment.
 
     Attributes:
-        ranges: The parts of `values` that these parameters take, each with their type.
         count: The length of `low`.
     """
 
     def __init__(self, cuts: Sequence[CutStrips], tensors: Sequence[Exchanged]) -> None:
         dtypes = dict.fromkeys(tensors[cut.tensor].tensor.dtype for cut, _ in cuts)
-        self.ranges = [(part, dtype) for dtype in dtypes for part in ranges(
+        self._ranges = [(part, dtype) for dtype in dtypes for part in ranges(
             strip for cut, strips in cuts if tensors[cut.tensor].tensor.dtype == dtype for strip in strips)]
-        self._sizes = [part.stop - part.start for part, _ in self.ranges]
+        self._sizes = [part.stop - part.start for part, _ in self._ranges]
         self.count = sum(self._sizes)
 
     def add(self, values: torch.Tensor, low: torch.Tensor) -> None:
@@ -42,4 +41,4 @@ class LowBits:
             torch.sub(own, own.to(dtype), out=bits)
 
     def _parts(self, values: torch.Tensor, low: torch.Tensor) -> list[tuple[torch.Tensor, torch.Tensor, torch.dtype]]:
-        return [(values[part], bits, dtype) for (part, dtype), bits in zip(self.ranges, low.split(self._sizes))]
+        return [(values[part], bits, dtype) for (part, dtype), bits in zip(self._ranges, low.split(self._sizes))]

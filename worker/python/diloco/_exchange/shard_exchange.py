@@ -24,13 +24,14 @@ from .._core import library
 from .._core.library import Task
 from .._core.tasks import Run, Tasks
 from .._libraries import torchao
+from .._model import mirrors
 from .._optim.weight_copies import WeightCopies
 from ..holdings import Holdings
 from ..parameters import Exchanged
 from ..ranks import Ranks
 from ..shards import local
 from . import devices, relay as _relay
-from .fragment import Fragment, Push
+from .fragment import Fragment, Push, kinds_of
 from .placement import Placement
 from .store import Store
 from .strips import Share
@@ -73,7 +74,7 @@ class ShardExchange(Tasks):
         low_bits = sum(count for count, entry in zip(counts, tensors) if entry.is_rounded)
         self.placement = Placement(4 * (sum(counts) + low_bits), isinstance(self.device, devices.Cuda))
         self._is_native = self.device.is_host and not self.placement.on_device
-        self._matrices = {index for index, entry in enumerate(tensors) if entry.is_matrix}
+        self._kinds = kinds_of(tensors)
         self._last_pushed: _Flight | None = None
         is_large = sum(counts) > OFFLOADED_ELEMENTS_MAX
         self._warns_of_offload = is_large and ranks.is_leader and self.device.is_host and torch.cuda.is_initialized()
@@ -114,9 +115,7 @@ class ShardExchange(Tasks):
         """Give the model the merged values of the buffers that kept their own values during training."""
         self.is_training = False
         with torch.no_grad():
-            for entry in self.tensors:
-                if entry.mirror is not None:
-                    entry.mirror.apply(local, False)
+            mirrors.apply(((entry.mirror, local) for entry in self.tensors if entry.mirror is not None), False)
 
     def close(self) -> None:
         """Finish what is under way, and free the base copy."""
@@ -129,7 +128,7 @@ class ShardExchange(Tasks):
 
     def _plan(self, runs: list[Run]) -> _Flight:
         held, rank = self.holdings, self._ranks.rank
-        shares = {one: Share(runs, held.shapes, boxes, held.owns[one], self._matrices)
+        shares = {one: Share(runs, held.shapes, boxes, held.owns[one], self._kinds)
                   for one, boxes in held.boxes.items()}
         self.device.floats_max = max(self.device.floats_max, shares[rank].count)
         fragment = Fragment(shares[rank], self.tensors, held.boxes[rank], self._is_native)

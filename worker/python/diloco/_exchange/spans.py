@@ -1,6 +1,6 @@
 """Views the contiguous parts of a fragment with one tensor operation each, so that one fused call can move them all.
 
-Most parts are a *span*: consecutive elements of a plain weight. Slicing and copying each by itself takes more
+Most parts are a *span*: consecutive elements of a plain tensor. Slicing and copying each by itself takes more
 time than moving its values, and one kernel launch per part. Views are made anew every time, because scripts and FSDP
 may replace a parameter's storage between steps."""
 from __future__ import annotations
@@ -32,8 +32,7 @@ class Spans:
         for cut, own in cuts:
             entry, box = tensors[cut.tensor], boxes[cut.tensor]
             origin = _origin(box, cut.inner)
-            is_weight = entry.mirror is None and entry.follower is None and not entry.is_buffer
-            if origin is None or not is_weight or any(strip.rows > 1 for strip in own):
+            if origin is None or entry.follower is not None or any(strip.rows > 1 for strip in own):
                 self._others.append((cut, own))
             else:
                 spans = [(origin + strip.cut_offset, strip.width, indices[id(strip)]) for strip in own]
@@ -47,7 +46,8 @@ class Spans:
         places = flat.split_with_sizes(self._sizes) if self._cuts else ()
         for cut, entry, count, spans in self._cuts:
             own = shards.local(entry.tensor)
-            if type(own) not in PLAIN_TYPES or own.device != device or own.numel() != count or not own.is_contiguous():
+            if (type(own) not in PLAIN_TYPES or own.device != device or own.numel() != count or not own.is_contiguous()
+                    or (in_model and own.dtype != in_model[0].dtype)):  # A fused call takes one type per list.
                 others.append(cut)
                 continue
             first = own.storage_offset()

@@ -13,7 +13,7 @@ from __future__ import annotations
 import dataclasses
 import itertools
 import math
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 import torch
 
@@ -63,19 +63,18 @@ class Strip:
 
 class Share:
     """One rank's part of the fragment that consists of `runs`. Its flat arrays hold the whole strips, then the loose
-    ones that it owns, then the other loose ones. Among the whole strips, those of the tensors in `matrices` come last,
-    from `plain_count` on."""
+    ones that it owns, then the other loose ones. Within each of the three, the strips are ordered by their tensors'
+    `kinds`, so that one operation can handle all of a kind."""
 
     def __init__(self, runs: Sequence[Run], shapes: Sequence[tuple[int, ...]], boxes: Sequence[shards.Box],
-                 owns: Sequence[bool], matrices: Container[int] = ()) -> None:
+                 owns: Sequence[bool], kinds: Sequence[int] = ()) -> None:
         starts = [0, *itertools.accumulate(count + -count % BLOCK for _, _, count in runs)]
         self.cuts: list[tuple[shards.Cut, list[Strip]]] = []
         for cut in shards.cuts(runs, shapes, boxes):
             planes = _planes(cut.inner, shapes[cut.tensor], starts[cut.piece] - runs[cut.piece][1], owns[cut.tensor])
             self.cuts.append((cut, [strip for plane in planes for strip in _split(plane)]))
-        strips = [strip for _, own in sorted(self.cuts, key=lambda one: one[0].tensor in matrices) for strip in own]
-        self.plain_count = sum(strip.count for cut, own in self.cuts if cut.tensor not in matrices
-                               for strip in own if strip.is_whole)
+        ordered = sorted(self.cuts, key=lambda one: kinds[one[0].tensor]) if kinds else self.cuts
+        strips = [strip for _, own in ordered for strip in own]
         self.whole = [strip for strip in strips if strip.is_whole]
         self.loose = sorted((strip for strip in strips if not strip.is_whole), key=lambda strip: not strip.is_owned)
         self.count = 0

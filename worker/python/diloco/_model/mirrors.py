@@ -1,14 +1,15 @@
 """Float32 mirrors of buffers, which libdiloco cannot exchange in place.
 
 libdiloco reads and writes only the mirror. A part of it is refreshed from the model before it is read, and applied to
-the model after it is written. `view` selects that part from any tensor of the mirror's shape."""
+the model after it is written. A `Part` has a function that selects it from any tensor of the mirror's shape."""
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 
 import torch
 
 from .._core.tensors import MAGNITUDE_MAX, VARIANCE
+from .._libraries import pytorch
 
 
 class BufferMirror:
@@ -19,10 +20,10 @@ class BufferMirror:
     def __init__(self, module: torch.nn.Module, key: str, as_weight: bool = False) -> None:
         self._module, self._key = module, key
         self._original: torch.Tensor = getattr(module, key)
-        self._initial = self._original.detach().clone()
-        self.is_discrete = not self._initial.is_floating_point()
+        self.initial = self._original.detach().clone()
+        self.is_discrete = not self.initial.is_floating_point()
         self.is_variance = not (self.is_discrete or as_weight) and VARIANCE.search(key) is not None
-        self.values = self.encode(self._initial).contiguous()
+        self.values = self.encode(self.initial).contiguous()
 
     @property
     def live(self) -> torch.Tensor | None:
@@ -42,37 +43,80 @@ class BufferMirror:
         low, high = (0, 1) if dtype == torch.bool else (torch.iinfo(dtype).min, torch.iinfo(dtype).max)
         return values.round().long().clamp(low, high).to(dtype)
 
-    def refresh(self, view: Callable[[torch.Tensor], torch.Tensor]) -> None:
-        if (live := self.live) is None:
-            return
-        values, own = view(self.values), view(live).to(self.values.device)
-        encoded = self.encode(own)
-        keep = self._agrees(values, own, encoded, view)
-        if not self.is_discrete:
-            keep |= ~own.isfinite()
-        values.copy_(torch.where(keep, values, encoded))
-
-    def apply(self, view: Callable[[torch.Tensor], torch.Tensor], is_training: bool) -> None:
-        # A rebased counter or index can be out of range, so a learner keeps its own until training ends.
-        if (live := self.live) is None or (is_training and self.is_discrete):
-            return
-        values, own = view(self.values), view(live).to(self.values.device)
-        keep = self._agrees(values, own, self.encode(own), view)
-        if is_training and not self.is_variance:  # The script may take the root or logarithm of a positive statistic.
-            keep |= (values <= 0) & (own > 0).all()
-        elif not is_training and self.is_variance:  # The export holds the square of the root, which can differ.
-            keep &= own == view(self._initial)
-        if keep.device.type == "cpu" and keep.all():  # Elsewhere the question would make the host wait.
-            return
-        is_shared = live is not self._original or 0 in live.stride()  # For example a view of the last batch.
-        if is_shared and not isinstance(live, torch.nn.Parameter):
+    def writable(self) -> torch.Tensor:
+        """Return `live`, after replacing a tensor that may share its memory, such as a view of the last batch."""
+        live = self.live
+        assert live is not None
+        if (live is not self._original or 0 in live.stride()) and not isinstance(live, torch.nn.Parameter):
             live = self._original = live.detach().clone(memory_format=torch.contiguous_format)
             setattr(self._module, self._key, live)
-        view(live).copy_(torch.where(keep, own, self.decode(values, own.dtype)))
+        return live
 
-    def _agrees(self, values: torch.Tensor, own: torch.Tensor, encoded: torch.Tensor,
-                view: Callable[[torch.Tensor], torch.Tensor]) -> torch.Tensor:
+
+Part = tuple[BufferMirror, Callable[[torch.Tensor], torch.Tensor]]
+
+
+class _Batch:
+    """Parts of mirrors of one kind as flat arrays, so that hundreds of small buffers share their kernels."""
+
+    def __init__(self, parts: list[tuple[Part, torch.Tensor]]) -> None:
+        self.parts = [part for part, _ in parts]
+        self.kind = self.parts[0][0]
+        self.places = [view(mirror.values) for mirror, view in self.parts]
+        self.values = _flat(self.places)
+        self.own = _flat([view(live) for (_, view), live in parts]).to(self.values.device)
+        self.is_initial = self.own == _flat([view(mirror.initial) for mirror, view in self.parts])
+        self.encoded, self.decoded = self.kind.encode(self.own), self.kind.decode(self.values, self.own.dtype)
+
+    def agrees(self) -> torch.Tensor:
         """Return where mirror and model differ only by rounding. Leaving those elements alone keeps constants exact:
         large integers, float64, and any table that a bfloat16 broadcast would round."""
-        is_rounded_constant = (own == view(self._initial)) & (values == encoded.bfloat16())
-        return (values == encoded) | (self.decode(values, own.dtype) == own) | is_rounded_constant
+        is_rounded_constant = self.is_initial & (self.values == self.encoded.bfloat16())
+        return (self.values == self.encoded) | (self.decoded == self.own) | is_rounded_constant
+
+    def split(self, flat: torch.Tensor) -> list[torch.Tensor]:
+        pieces = flat.split_with_sizes([place.numel() for place in self.places])
+        return [piece.view(place.shape) for piece, place in zip(pieces, self.places)]
+
+
+def refresh(parts: Iterable[Part]) -> None:
+    """Bring what has changed in the model into the mirrors."""
+    for batch in _batches(parts):
+        keep = batch.agrees()
+        if not batch.kind.is_discrete:
+            keep |= ~batch.own.isfinite()
+        pytorch.copy_each(batch.places, batch.split(torch.where(keep, batch.values, batch.encoded)))
+
+
+def apply(parts: Iterable[Part], is_training: bool) -> None:
+    """Bring the mirrors' values into the model. `is_training`: another step follows."""
+    # A rebased counter or index can be out of range, so a learner keeps its own until training ends.
+    for batch in _batches(part for part in parts if not (is_training and part[0].is_discrete)):
+        keep = batch.agrees()
+        if is_training and not batch.kind.is_variance:  # A script may take the logarithm of a positive statistic.
+            is_positive = batch.own > 0
+            for flags in batch.split(is_positive):
+                flags.logical_and_(flags.all())
+            keep |= (batch.values <= 0) & is_positive
+        elif not is_training and batch.kind.is_variance:  # The export holds the square of the root, which can differ.
+            keep &= batch.is_initial
+        news = batch.split(torch.where(keep, batch.own, batch.decoded))
+        # On an accelerator, asking whether anything changes would make the host wait.
+        changed = [(view(mirror.writable()), new)
+                   for (mirror, view), new, kept in zip(batch.parts, news, batch.split(keep))
+                   if kept.device.type != "cpu" or not kept.all()]
+        pytorch.copy_each([place for place, _ in changed], [new for _, new in changed])
+
+
+def _batches(parts: Iterable[Part]) -> Iterator[_Batch]:
+    kinds: dict[object, list[tuple[Part, torch.Tensor]]] = {}
+    for part in parts:
+        mirror = part[0]
+        if (live := mirror.live) is not None:
+            kind = mirror.is_variance, mirror.initial.dtype, mirror.initial.device, live.dtype, live.device
+            kinds.setdefault(kind, []).append((part, live))
+    return map(_Batch, kinds.values())
+
+
+def _flat(tensors: list[torch.Tensor]) -> torch.Tensor:
+    return torch.cat([tensor.reshape(-1) for tensor in tensors])
