@@ -38,8 +38,9 @@ class Text(Workload):
     def __init__(self, options):
         with torch.device(DEVICE):
             model = self.model = Model(options.model, options.length)
-            if options.bfloat16 or options.lora:
-                model.bfloat16().requires_grad_(not options.lora)
+            if options.bfloat16 or (options.lora and IS_CUDA):
+                model.bfloat16()
+            model.requires_grad_(not options.lora)
             for block, name in itertools.product(model.blocks, "q k v o gate up down".split() if options.lora else ()):
                 setattr(block, name, LowRank(getattr(block, name), options.lora))
         if IS_CUDA and not options.lora:
