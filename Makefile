@@ -39,7 +39,7 @@
 #   make test-walkthroughs  follow the README and the walkthroughs on that cluster (root)
 #   make soak-cluster      a scavenging job under random disruptions (root; DISRUPTIONS=50 SEED=1)
 #   make test-cluster-long  real Kueue and autoscalers, jobs that end badly, and diloco submit with a real registry (root; needs Go)
-#   make test-long         long simulations, more drawn scripts and kills, PyTorch 1.13, deep lint, test-cluster-long, and cluster tests on Kubernetes 1.36 built from source (root)
+#   make test-long         long simulations, more drawn scripts and kills, deep lint, test-cluster-long, and cluster tests on Kubernetes 1.36 built from source (root)
 #   make test-install      tests/install/README.md, in clean Debian roots (root; ONLY="wheel arm64" selects rows)
 #   make test-upgrade      the upgrade from the last release (root; ONLY="runs pytorch cluster", OLD=folder)
 #   make test-outcomes     whole drawn jobs with faults, judged by their exports, beside the last release (ONLY="absent-shard equal:3")
@@ -304,13 +304,14 @@ demo:
 	@mkdir -p build/results
 	$(BUILD)/bin/diloco run $(JOB) --chaos $(DEMO_CHAOS) --results build/results/demo.json --sample "The word "
 
-# Debian's PyTorch is installed unless PYTHON names a Python with another one.
+# A CPU build of PyTorch is downloaded unless PYTHON names a Python that has PyTorch.
 demo-pytorch:
 	@tests/deps.sh build demo $(if $(PYTHON),,pytorch)
 	+@release/build_briefly.sh programs library
 	@mkdir -p build/results
-	PYTHONPATH=worker/python $(BUILD)/bin/diloco run docs/examples/train.yaml --chaos $(DEMO_CHAOS) --results build/results/demo-pytorch.json \
-	  --evaluator "$(or $(PYTHON),/usr/bin/python3) docs/examples/evaluate.py" -- $(or $(PYTHON),/usr/bin/python3) docs/examples/train.py
+	python=$(or $(PYTHON),$$(tests/cpu_pytorch.sh)) && \
+	  PYTHONPATH=worker/python $(BUILD)/bin/diloco run docs/examples/train.yaml --chaos $(DEMO_CHAOS) --results build/results/demo-pytorch.json \
+	  --evaluator "$$python docs/examples/evaluate.py" -- "$$python" docs/examples/train.py
 
 # The learners share their compiled programs.
 demo-jax:
@@ -365,7 +366,7 @@ test-long: export UNIT_TIMEOUT_SECONDS := 7200
 test-long:
 	@$(MAKE) --no-print-directory sim sim-selftest test-cluster-long
 	@$(MAKE) --no-print-directory test-compat test-slurm demo-jax
-	@SEEDS=6:60 $(MAKE) --no-print-directory integration ONLY="python_frameworks pytorch"
+	@SEEDS=6:60 $(MAKE) --no-print-directory integration ONLY=python_frameworks
 	@DURABLE_KILLS=200 $(MAKE) --no-print-directory integration ONLY=durable CASE=any_instant
 	@RESULTS_SEEDS=2000 $(MAKE) --no-print-directory integration ONLY=results_seeds
 	@SIM_SEEDS=60 PASS_SEEDS=24 $(MAKE) --no-print-directory SAN=address unit ONLY="core_pace controller_sim guard_honest passes"

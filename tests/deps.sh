@@ -15,11 +15,10 @@ push skopeo                  uploads the images
 release patch                applies security patches to libwebsockets
 release xz-utils             unpacks the pinned packages
 registry docker-registry     a real registry for make test-cluster-long
-registry python3-torch       PyTorch of the learner image there
 install debootstrap          minimal Debian roots for make test-install
 install qemu-user-static     runs the arm64 programs there
 demo dict-gcide              40 MB of English text to train on
-pytorch python3-torch        learners of make demo-pytorch
+pytorch python3-venv         environment for the tool that downloads PyTorch
 vision dataset-fashion-mnist  images of make experiment-long
 deepspeed python3-dev        headers for the optimizers that DeepSpeed compiles in make test-compat
 slurm slurmctld              the controller of make test-slurm

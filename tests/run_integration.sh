@@ -28,8 +28,12 @@ if [ -n "${TIER:-}" ]; then
 fi
 
 if [[ " $*" == *"/test_python_"* ]]; then
-    pytorch=$("$(dirname "$0")/pytorch.sh") || { echo "integration: no PyTorch 2 for test_python_*: see tests/pytorch.sh"; exit 1; }
+    pytorch=$("$(dirname "$0")/pytorch.sh") || { echo "integration: no PyTorch for test_python_*: see tests/pytorch.sh"; exit 1; }
     export pytorch
+fi
+if [[ " $*" == *"/test_pytorch.py"* ]]; then
+    cpu_pytorch=$("$(dirname "$0")/cpu_pytorch.sh") || { echo "integration: no PyTorch for test_pytorch: see tests/cpu_pytorch.sh"; exit 1; }
+    export cpu_pytorch
 fi
 if [[ " $*" == *"/test_jax_"* ]]; then
     jax=$("$(dirname "$0")/jax.sh") || { echo "integration: no JAX for test_jax_*: see tests/jax.sh"; exit 1; }
@@ -41,7 +45,8 @@ run_one() {
     name=$(basename "$test" | sed 's/\.[a-z]*$//')
     log="$build/log/integration-$name${TIER:+-$TIER}.log"
     case "$test" in
-        */test_python_*.py) runner=("$pytorch" "$test") ;; # The package diloco, with PyTorch 2.
+        */test_python_*.py) runner=("$pytorch" "$test") ;; # The package diloco, with the newest PyTorch.
+        */test_pytorch.py) runner=("$cpu_pytorch" "$test") ;;
         */test_jax_*.py) runner=("$jax" "$test") ;;
         *.py) runner=(/usr/bin/python3 "$test") ;;
         *) runner=(bash "$test") ;;

@@ -15,7 +15,7 @@ run() {
         jax) python=$(tests/jax.sh) || return ;;
         links | large | elastic)
             # torchft has no build for Python 3.14 or later, and imports a class that OpenTelemetry 1.46.2 lacks.
-            python=$(VENV_PYTHON=3.11 tests/pytorch.sh torchft==0.2.0 \
+            python=$(VENV_PYTHON=3.12 tests/pytorch.sh torchft==0.2.0 \
                 opentelemetry-exporter-otlp-proto-http==1.45.3) || return ;;
     esac
     if [ -e "tests/bench/bench_$1.c" ]; then

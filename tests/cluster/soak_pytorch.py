@@ -239,7 +239,7 @@ class Soak:
         check(self.namespace.phase(JOB) == "Succeeded", f"{self.namespace.job(JOB)['status']}")
         folder = self.notes / "export"
         diloco("export", f"ddj/{JOB}", "-n", self.namespace.name, "--out", folder)
-        loss = float(kube.run(stock_image.PYTHON, "-I", SCRIPT, folder).stdout)
+        loss = float(kube.run(stock_image.python(), "-I", SCRIPT, folder).stdout)
         ema = json.loads((folder / "artifacts" / "results" / "ema.json").read_text())
         self.say(f"the export has a loss of {loss:.3f} and its EMA {ema}; the lowest possible is {LOWEST_LOSS:.3f}")
         check(max(loss, ema["loss"]) <= LOSS_MAX, f"the loss is above {LOSS_MAX:.3f}")

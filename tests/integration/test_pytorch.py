@@ -1,6 +1,8 @@
 #!/usr/bin/env python3
 """docs/examples/by_hand.py, as a person starts it: two PyTorch programs join an ensemble, train together, and end with
-the job; without one the program runs alone."""
+the job; without one the program runs alone.
+
+It runs on the oldest supported Python and PyTorch, which tests/cpu_pytorch.sh installs."""
 import os
 import pathlib
 import re
@@ -67,7 +69,6 @@ print("norm", model.module.weight.norm().item(), learner.ended)
 
 
 def test_two_ranks_train(build):
-    """With the system's PyTorch, which is 1.13 on Debian 12."""
     job = {"apiVersion": "diloco.dev/v1alpha1", "kind": "DecoupledDiLoCoJob", "metadata": {"name": "pytorch"},
            "spec": {"syncer": {"shards": 1}, "training": {"tokenBudget": 1000000}, "learners": {"replicas": 1}}}
     with Ensemble(build, job, text=False) as e:

@@ -23,7 +23,7 @@ Text.__getitem__ = lambda self, index, read=Text.__getitem__: time.sleep(0.04) o
 
 
 def python():
-    """A Python of this machine that has PyTorch 2, and the folders that it consists of."""
+    """A Python of this machine that has the newest PyTorch, and the folders that it consists of."""
     path = kube.run(ROOT / "tests" / "pytorch.sh", timeout=600).stdout.splitlines()[-1]
     folders = kube.run(path, "-c", "import sys; print(sys.prefix, sys.base_prefix)").stdout.split()
     return path, {"/usr", "/lib", "/lib64", *folders, *map(os.path.realpath, folders)}  # Scripts name the real path.
@@ -35,7 +35,7 @@ def build_wheel(folder):
     outside = [word for name in ("MAKEFLAGS", "MFLAGS", "MAKEOVERRIDES") for word in ("-u", name)]
     for old in folder.glob("*.whl"):
         old.unlink()
-    kube.run("flock", ROOT / "build/wheel.lock", "env", *outside, "/usr/bin/python3", "-m", "pip", "wheel", "--no-deps",
+    kube.run("flock", ROOT / "build/wheel.lock", "env", *outside, python()[0], "-m", "pip", "wheel", "--no-deps",
              "--wheel-dir", folder, ROOT, timeout=600)
     return next(folder.glob("*.whl"))
 
