@@ -5,23 +5,13 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 export HF_HUB_OFFLINE=1
 # Old releases get a Python of their time.
-old_pytorch() { VENV_PYTHON=3.11 tests/pytorch.sh "$@"; }
+old_pytorch() { VENV_PYTHON=3.12 tests/pytorch.sh "$@"; }
 python=$(tests/pytorch.sh)
-old_python=$(old_pytorch)
-for release in "4.48.3 0.21.4" "4.57.6 0.22.1"; do
-    read -r transformers tokenizers <<< "$release"
-    packages=$PWD/build/transformers-$transformers
-    [ -d "$packages/transformers" ] || "$old_python" -m pip install --quiet --no-deps --no-compile \
-        --target "$packages" "transformers==$transformers" "tokenizers==$tokenizers" huggingface_hub==0.36.0 \
-        accelerate==1.10.1 peft==0.14.0 datasets==3.6.0
-    echo "transformers $transformers"
-    PYTHONPATH=$packages "$old_python" tests/integration/test_python_trainers.py "$@" trainer rates restarts frozen
-    PYTHONPATH=$packages "$old_python" tests/integration/test_python_adapters.py "$@"
-done
-oldest=$(old_pytorch torch==2.6.0 torchvision==0.21.0 transformers==4.48.3 accelerate==1.3.0 peft==0.14.0 \
+oldest=$(old_pytorch torch==2.7.1 torchvision==0.22.1 transformers==4.57.6 accelerate==1.3.0 peft==0.14.0 \
     datasets==3.2.0 lightning==2.5.0 webdataset==0.2.111 torchdata==0.10.1)
 "$oldest" tests/compat/test_oldest.py "$@"
-"$oldest" tests/integration/test_python_trainers.py "$@" lightning rates
+"$oldest" tests/integration/test_python_trainers.py "$@" trainer lightning rates restarts frozen
+"$oldest" tests/integration/test_python_adapters.py "$@"
 oldest_jax=$(tests/jax.sh oldest)
 for test in tests/integration/test_jax_*.py; do "$oldest_jax" "$test" "$@"; done
 

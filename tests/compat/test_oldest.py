@@ -20,8 +20,7 @@ def reduce_scatter_mean(output, input, group, **_):
 
 
 def fsdp2():
-    """On a CPU, PyTorch 2.6 lacks the events and the collective that FSDP2 needs."""
-    torch.cpu.Stream.record_event = torch.cpu.Stream.wait_event = lambda *_: torch.cpu.Event()
+    """On a CPU, PyTorch 2.7 does not average the gradients of FSDP2 correctly."""
     torch.distributed.reduce_scatter_tensor = reduce_scatter_mean
     mesh = torch.distributed.init_device_mesh("cpu", (2,))
     return parallel.whole(torch.distributed.fsdp.fully_shard(parallel.Model(), mesh=mesh))
@@ -33,14 +32,9 @@ def start_transfers(operations, **_):
 
 
 def pipeline():
-    """PyTorch 2.6 waits only for the last transfer of a batch, which hangs with Gloo even without a learner. It also
-    sums the gradients of the two microbatches, which later versions average."""
+    """PyTorch 2.7 waits only for the last transfer of a batch, which hangs with Gloo even without a learner."""
     parallel.pipelining.schedules._batch_p2p = start_transfers
-    stages, compute = parallel.pipeline()
-    for parameter in torch.nn.ModuleList(stages).parameters():
-        if parameter.requires_grad:
-            parameter.register_hook(lambda gradient: gradient / 2)
-    return stages, compute
+    return parallel.pipeline()
 
 
 def check_continues(build, first, second):

@@ -51,10 +51,18 @@ def add_micromamba(system):
     shutil.copy(program, system.folder / "usr/local/bin")
 
 
+def conda_python(version: str) -> str:
+    """Return commands that install this Python and put it on the PATH, without the rest of a conda environment."""
+    return (f"micromamba create --quiet --yes -p ~/python -c conda-forge python={version}; "
+            "~/python/bin/python3 -m venv ~/venv; . ~/venv/bin/activate")
+
+
 def from_source(version):
     with roots.debian(version, "make git python3-venv") as system:
         system.run("make demo")
-        as_user(system, f"tests/deps.sh build; {VENV}; {PIP_INSTALL} git+file:///src", "quickstart invitation")
+        add_micromamba(system)
+        python = VENV if version >= 13 else conda_python("3.12")  # Debian 12 has Python 3.11.
+        as_user(system, f"tests/deps.sh build; {python}; {PIP_INSTALL} git+file:///src", "quickstart invitation")
 
 
 def tests(version):
@@ -70,12 +78,13 @@ def from_conda():
 
 
 def from_wheel():
-    with roots.debian(11, "python3-venv openssl") as system:
+    with roots.debian(11, "openssl") as system:
+        add_micromamba(system)
         shutil.copy(wheel("amd64"), system.folder / "opt")
         # The system keeps its CAs where RHEL does.
         system.run("rm -r /etc/ssl /usr/lib/ssl; mkdir -p /etc/pki/tls/certs; "
                    "ln -s /home/user/trusted.pem /etc/pki/tls/certs/ca-bundle.crt")
-        as_user(system, f"{VENV}; {PIP_INSTALL} /opt/*.whl; unset {' '.join(roots.CA_VARIABLES)}",
+        as_user(system, f"{conda_python('3.12')}; {PIP_INSTALL} /opt/*.whl; unset {' '.join(roots.CA_VARIABLES)}",
                 "system_cas quickstart invitation")
 
 
@@ -106,7 +115,7 @@ def images():
 ROWS = {
     "wheel": from_wheel,
     "arm64": arm64,
-    **{f"python-{version}": functools.partial(with_python, version) for version in ("3.10", "3.15")},
+    **{f"python-{version}": functools.partial(with_python, version) for version in ("3.12", "3.15")},
     "images": images,
     "conda": from_conda,
     **{f"debian-{version}": functools.partial(from_source, version) for version in (12, 13)},

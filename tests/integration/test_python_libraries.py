@@ -33,11 +33,11 @@ def test_an_untested_version_warns_and_a_missing_name_is_refused(build):
                               "SequentialLR._schedulers": (sequential, *(
                                   key for key, value in vars(sequential).items() if callable(value)))}.items():
             text = job.train(functools.partial(without, *removed))
-            check(f"{name}): install torch>=1.13,<2." in text, text)
+            check(f"{name}): install torch>=2.7,<2." in text, text)
         check(job.status()["learners"] == [], "nobody has joined")
-        for version, warnings in (("2.6.0+cu124", 0), ("9.0.0a0", 1), ("1.12.1", 1)):
-            check(job.train(mock.patch.object(torch, "__version__", version)(join), version[0]), version)
-            check(job.log(f"{version[0]}.0").count(f"PyTorch {version} is untested") == warnings, version)
+        for version, warnings in (("2.7.0+cu126", 0), ("9.0.0a0", 1), ("2.6.0", 1)):
+            check(job.train(mock.patch.object(torch, "__version__", version)(join), version[:3]), version)
+            check(job.log(f"{version[:3]}.0").count(f"PyTorch {version} is untested") == warnings, version)
 
 
 def test_an_older_libdiloco_is_refused_with_both_versions(build):
@@ -54,7 +54,6 @@ def test_an_older_libdiloco_is_refused_with_both_versions(build):
 
 def test_both_ends_of_each_range_are_pinned_and_documented(_build):
     scripts = "".join((TESTS / name).read_text() for name in ("pytorch.sh", "jax.sh", "compat/test_libraries.sh"))
-    scripts += " torch==1.13."  # test_pytorch.py runs with Debian's.
     manual = (TESTS.parent / "docs" / "pytorch-reference.md").read_text()
     libraries = [one for one in vars(versions).values() if isinstance(one, versions.Library)]
     for library in libraries:

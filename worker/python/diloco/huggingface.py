@@ -140,7 +140,6 @@ class TrainerCallback(transformers.TrainerCallback):
         self._trainer, self._lengths, self._plan = trainer, Lengths(trainer), None
         internals.check(trainer)
         self._script_scheduler = internals.script_scheduler(trainer)
-        internals.add_length_hook(trainer)
         trainer_publishing.restrict(trainer, lambda: self.learner if self._trainer is trainer else None)
         trainer_folders.separate(trainer)
         self._wrap_lengths(trainer)

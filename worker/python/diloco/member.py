@@ -1,7 +1,6 @@
 """What a learner and an evaluator of a job have in common: the model's tensors and the way to the job's syncers."""
 from __future__ import annotations
 
-import contextlib
 import functools
 
 import torch
@@ -26,7 +25,7 @@ from .ranks import Ranks
 
 def on_host():
     """A context in which new tensors are in host memory, whatever torch.set_default_device says."""
-    return torch.device("cpu") if hasattr(torch, "set_default_device") else contextlib.nullcontext()
+    return torch.device("cpu")
 
 
 class Member(BaseMember):

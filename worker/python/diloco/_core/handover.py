@@ -14,7 +14,7 @@ import json
 import os
 import zlib
 from collections.abc import Callable
-from typing import Any, Union
+from typing import Any
 
 from . import job, library
 from .library import Info, log
@@ -23,7 +23,7 @@ from .registry import Registry
 from .state_files import STEPS_BEHIND_MAX, StateFiles
 from .stored_state import StoredState
 
-Storage = Union[StateFiles, StoredState]
+Storage = StateFiles | StoredState
 REST_BYTES, REST_BYTES_PER_TENSOR = 1 << 15, 16  # The size of the last part.
 JSON_BYTES_MAX = 1 << 26
 WINDOW_BYTES = 0  # libdiloco chooses how much of the state is handed over per step.

@@ -12,7 +12,7 @@ import queue
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Union
+from typing import Any
 
 from . import state_files
 from .artifacts import CHUNK_BYTES, Client, shard_count
@@ -20,7 +20,7 @@ from .artifacts import CHUNK_BYTES, Client, shard_count
 POLL_SECONDS = 0.1  # How soon a waiting thread notices that another one has failed.
 LAST_REQUEST_SECONDS = 1.0
 WRITES_PER_SHARD = 2  # One chunk travels while the volume takes the one before.
-Chunk = Union[bytes, memoryview]
+Chunk = bytes | memoryview
 
 
 class _CancelledError(Exception):

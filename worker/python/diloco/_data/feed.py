@@ -180,12 +180,10 @@ class _InputHook:
         self._checks = checks
 
     def register(self, module: torch.nn.Module) -> Any:
-        if int(torch.__version__.split(".")[0]) < 2:
-            return module.register_forward_pre_hook(self)
         return module.register_forward_pre_hook(self, with_kwargs=True)
 
     def __call__(self, _module: torch.nn.Module, *arguments: Any) -> None:
-        if pytorch.is_compiling() or self._checks is None:
+        if torch.compiler.is_compiling() or self._checks is None:
             return
         if self._checks.wants_batch and torch.is_grad_enabled() and not pytorch.is_capturing():
             with contextlib.suppress(RuntimeError):  # Tensors inside vmap or a tracer have no values to read.

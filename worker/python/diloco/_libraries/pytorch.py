@@ -18,7 +18,6 @@ from .versions import TORCH
 WRAPPED = re.compile(r"(?:^|(?<=\.))(?:_orig_mod|_fsdp_wrapped_module|_checkpoint_wrapped_module)\.")
 LOCAL_TENSOR = "_local_tensor"  # A DTensor's shard, without the view that to_local() makes.
 FILE_WRITER = "_open_zipfile_writer"  # The function of torch.serialization that opens the file of torch.save.
-Scheduler: Any = getattr(lr_scheduler, "LRScheduler", None) or lr_scheduler._LRScheduler
 _STEP_HOOKS = ("_optimizer_step_pre_hooks", "_optimizer_step_post_hooks")
 
 
@@ -29,14 +28,13 @@ def check() -> None:
         Error: If one is missing.
     """
     TORCH.warn_if_untested()
-    TORCH.require(torch, "_foreach_add_", f"serialization.{FILE_WRITER}")
+    TORCH.require(torch, "_foreach_add_", "_foreach_copy_", f"serialization.{FILE_WRITER}")
     TORCH.require(torch.nn.Module, "_parameters", "_buffers", "_non_persistent_buffers_set")
     TORCH.require(torch.utils.data, "DataLoader._iterator", "_utils.pin_memory.pin_memory",
                   "_utils.worker._worker_info", "_utils.worker._worker_loop")  # _core/loader_workers.py looks for it.
     TORCH.require(lr_scheduler, "SequentialLR._schedulers", "SequentialLR._milestones", "ChainedScheduler._schedulers",
                   "LambdaLR._last_lr")
-    if hasattr(torch.optim.Optimizer, "register_step_pre_hook"):
-        TORCH.require(torch.optim.Optimizer, *_STEP_HOOKS)
+    TORCH.require(torch.optim.Optimizer, *_STEP_HOOKS)
 
 
 # --- tensors and modules ---
@@ -47,19 +45,14 @@ def add_each(targets: list[torch.Tensor], sources: list[torch.Tensor]) -> None:
 
 
 def copy_each(targets: list[torch.Tensor], sources: list[torch.Tensor]) -> None:
-    if targets and hasattr(torch, "_foreach_copy_"):  # From PyTorch 2.1 on.
+    if targets:
         torch._foreach_copy_(targets, sources)
-    else:
-        for target, source in zip(targets, sources):
-            target.copy_(source)
-
-
-is_compiling = getattr(getattr(torch, "compiler", None), "is_compiling", lambda: False)
 
 
 def is_capturing() -> bool:
     """Return whether a CUDA graph records the operations of this thread."""
-    return not is_compiling() and torch.cuda.is_initialized() and torch.cuda.is_current_stream_capturing()
+    return (not torch.compiler.is_compiling() and torch.cuda.is_initialized()
+            and torch.cuda.is_current_stream_capturing())
 
 
 def empty_caches(device: torch.device) -> None:
@@ -84,7 +77,7 @@ def tensors_replaced(module: torch.nn.Module, replacements: dict[int, torch.Tens
 
 
 def own_parameters(module: torch.nn.Module) -> dict[str, torch.Tensor]:
-    """Return a module's direct parameters. Unlike named_parameters of PyTorch 1.13, this keeps tied ones."""
+    """Return a module's direct parameters, tied ones included. Wrappers may override named_parameters."""
     return {key: own for key, own in module._parameters.items() if own is not None}
 
 

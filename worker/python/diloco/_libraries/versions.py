@@ -67,8 +67,8 @@ def _is_used_by(kind: type, name: str) -> bool:
     return any(name in method.__code__.co_names for method in methods if inspect.isfunction(method))
 
 
-TORCH = Library("PyTorch", "torch", (1, 13), (2, 16))
-TRANSFORMERS = Library("transformers", "transformers", (4, 48), (5, 27))
+TORCH = Library("PyTorch", "torch", (2, 7), (2, 16))
+TRANSFORMERS = Library("transformers", "transformers", (4, 57), (5, 27))
 ACCELERATE = Library("Accelerate", "accelerate", (1, 3), (1, 16))
 PEFT = Library("PEFT", "peft", (0, 14), (0, 22))
 DATASETS = Library("datasets", "datasets", (3, 2), (5, 3))

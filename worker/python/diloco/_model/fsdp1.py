@@ -11,7 +11,6 @@ import torch
 
 from .._core.library import Error
 from .._libraries.pytorch import FlatUnit, Original, has_flat_parameter, is_flattened
-from .._libraries.versions import TORCH
 from .._optim import objects
 from ..shards import Box, Held
 
@@ -46,8 +45,8 @@ def units(model: torch.nn.Module) -> list[FlatUnit]:
             return []
         modules, kind = set(model.modules()), sys.modules["torch.distributed.fsdp"].FullyShardedDataParallel
         found = [wrapper for wrapper in objects.instances(kind) if wrapper.module in modules]
-        if not found or TORCH.release < (2, 1):
-            raise Error("FSDP1 (FullyShardedDataParallel) needs PyTorch 2.1 or later, and the whole wrapped model")
+        if not found:
+            raise Error("FSDP1 (FullyShardedDataParallel) needs the whole wrapped model")
         found = list(filter(has_flat_parameter, found))
         for wrapper in found:
             FlatUnit(wrapper).check()

@@ -5,12 +5,12 @@ are multiplied by one factor: the job's step scale and a fresh optimizer's ramp,
 rate yet. So schedulers, loggers and saved state never see the factor."""
 from __future__ import annotations
 
-import importlib
 import numbers
 from collections.abc import Callable, Iterable
 from typing import Any
 
 import torch
+from torch.optim.optimizer import register_optimizer_step_pre_hook
 
 from .._core import ramp
 from .._core.library import log
@@ -24,7 +24,6 @@ from .rare_rows import RareRows
 SILENT_STEPS_MAX = 16  # A gradient scaler skips some steps. Longer silence means that the hooks are bypassed.
 TINY = 1e-30  # A learning rate that changes no parameter. Some optimizers divide by the rate.
 _RATE = (numbers.Real, torch.Tensor)
-_uncompiled = torch.compiler.disable if hasattr(torch, "compiler") else lambda function: function
 
 
 def set_rates(groups: Iterable[dict[str, Any]], rates: Iterable[Any]) -> None:
@@ -158,12 +157,11 @@ class Adapter:
             if isinstance(optimizer, torch.optim.SparseAdam):
                 self._sparse_hooks += [optimizer.register_step_pre_hook(self.rare_rows.before),
                                        optimizer.register_step_post_hook(self.rare_rows.after)]
-        register = getattr(importlib.import_module("torch.optim.optimizer"), "register_optimizer_step_pre_hook", None)
-        self._watch = register(_uncompiled(self._before_any_step)) if register else None  # From PyTorch 2.0 on.
+        self._watch = register_optimizer_step_pre_hook(torch.compiler.disable(self._before_any_step))
 
     def hold(self, optimizers: Iterable[Any], is_held: Callable[[], bool]) -> None:
         """Until `release`, ask `is_held` before each step whether its rate must be zero. It may set the rates."""
-        self._is_held = _uncompiled(is_held)
+        self._is_held = torch.compiler.disable(is_held)
         self._hook(filter(takes_hooks, optimizers))
 
     def release(self) -> None:

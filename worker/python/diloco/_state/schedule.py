@@ -17,7 +17,6 @@ from torch.optim import lr_scheduler
 from .._core.audit import Audit
 from .._core.library import log
 from .._core.rate_judge import RateJudge, Source
-from .._libraries.pytorch import Scheduler
 from .._optim import deepspeed, objects
 from .._optim.adapter import Adapter, set_rates
 from .pace import REPLAY_MAX, JobPace, Pace, hold_at_end, position_of, replace_functions
@@ -28,7 +27,7 @@ WATCHED_STEPS = 2  # Enough to see a scheduler move, whether the script steps it
 
 def _find(parameters: set[int]) -> list[Any]:
     """Return the outermost schedulers that drive any of these parameters, in an order that all learners share."""
-    found = [scheduler for scheduler in objects.instances(Scheduler, *deepspeed.scheduler_classes())
+    found = [scheduler for scheduler in objects.instances(lr_scheduler.LRScheduler, *deepspeed.scheduler_classes())
              if any(id(tensor) in parameters
                     for group in getattr(getattr(scheduler, "optimizer", None), "param_groups", ())
                     for tensor in group["params"])]
@@ -179,7 +178,7 @@ class Schedule:
             self._start = [position_of(scheduler) for scheduler in found]
             owners = [id(getattr(scheduler, "optimizer", None)) for scheduler in found]
             self._paces = [Pace(scheduler, owners.count(id(scheduler.optimizer)) == 1) for scheduler in found
-                           if isinstance(scheduler, (Scheduler, *deepspeed.scheduler_classes()))
+                           if isinstance(scheduler, (lr_scheduler.LRScheduler, *deepspeed.scheduler_classes()))
                            and hasattr(scheduler, "optimizer")]
             self._plateau = next(((one, rate) for one in found if isinstance(one, lr_scheduler.ReduceLROnPlateau)
                                   and isinstance(rate := one.optimizer.param_groups[0]["lr"], float) and rate), None)

@@ -34,8 +34,7 @@ COPIES_COMPARED_AT = 2  # A step after which every moment has values.
 
 def _find_scalers() -> list[Any]:
     """Return the script's gradient scaler. Several cannot be told apart, and have to be passed."""
-    kind = getattr(torch.amp, "GradScaler", None) or torch.cuda.amp.GradScaler
-    found = [scaler for scaler in objects.instances(kind) if scaler.is_enabled()]
+    found = [scaler for scaler in objects.instances(torch.amp.GradScaler) if scaler.is_enabled()]
     return found if len(found) == 1 else []
 
 
