@@ -81,13 +81,13 @@ static uint64_t float_bytes(uint64_t elements)
 /* As syncer/merge/state.h lays it out. */
 static uint64_t optimizer_bytes(const struct dl_sync_spec *sync, uint64_t elements)
 {
-    return sync->rule >= DL_RULE_COMPACT ? dl_codec_bytes(DL_CODEC_BF16, elements)
-                                         : dl_outer_arrays(sync) * float_bytes(elements);
+    return sync->rule >= DL_RULE_ORTHOGONAL ? dl_codec_bytes(DL_CODEC_BF16, elements)
+                                            : dl_outer_arrays(sync) * float_bytes(elements);
 }
 
 uint64_t dl_sizing_arrays(const struct dl_sync_spec *sync, uint64_t elements, uint64_t largest)
 {
-    enum dl_codec residual = sync->rule >= DL_RULE_COMPACT ? DL_CODEC_INT8 : DL_CODEC_NONE;
+    enum dl_codec residual = sync->rule >= DL_RULE_ORTHOGONAL ? DL_CODEC_INT8 : DL_CODEC_NONE;
     enum dl_codec broadcast = dl_sync_version_codec(sync); /* Float32 is sent from where the parameters lie. */
     return float_bytes(elements + largest) + optimizer_bytes(sync, elements) +
            (dl_sync_streams(sync) ? dl_codec_bytes(residual, elements) : 0) +

@@ -43,7 +43,7 @@ static enum dl_rc stand_in_for(const struct dl_tape_db *tape, const char *table,
                : dl_tape_db_fail(tape, "the schema", err);
 }
 
-enum dl_rc dl_tape_db_open(struct dl_tape_db *tape, const char *folder, struct dl_err *err)
+static enum dl_rc open_from(struct dl_tape_db *tape, const char *folder, int least_schema, struct dl_err *err)
 {
     char path[PATH_BYTES_MAX];
     *tape = (struct dl_tape_db){.folder = folder};
@@ -63,9 +63,19 @@ enum dl_rc dl_tape_db_open(struct dl_tape_db *tape, const char *folder, struct d
         return dl_err_set(err, DL_ENOTFOUND, "%s holds no state of a syncer (tape.db is empty)", folder);
     }
     enum dl_rc rc = dl_tape_schema_check(schema, folder, err);
-    rc = rc == DL_OK && schema < DL_TAPE_SCHEMA_READABLE ? switch_to_migrated_copy(tape, err) : rc;
+    rc = rc == DL_OK && schema < least_schema ? switch_to_migrated_copy(tape, err) : rc;
     rc = rc == DL_OK ? stand_in_for(tape, "pruned", "fragment, version, tokens, step", err) : rc;
     return rc == DL_OK ? stand_in_for(tape, "earlier_layouts", "last_checkpoint, tensors", err) : rc;
+}
+
+enum dl_rc dl_tape_db_open(struct dl_tape_db *tape, const char *folder, struct dl_err *err)
+{
+    return open_from(tape, folder, DL_TAPE_SCHEMA_READABLE, err);
+}
+
+enum dl_rc dl_tape_db_open_current(struct dl_tape_db *tape, const char *folder, struct dl_err *err)
+{
+    return open_from(tape, folder, DL_TAPE_SCHEMA, err);
 }
 
 void dl_tape_db_close(struct dl_tape_db *tape)

@@ -18,6 +18,8 @@ struct dl_tape_db {
 /* Opens a tape of any supported schema without changing it. DL_ENOTFOUND: the folder has no tape; DL_EINVAL: its
  * schema is not supported. Whatever comes out, the tape may be closed afterwards. */
 DL_MUST_CHECK enum dl_rc dl_tape_db_open(struct dl_tape_db *tape, const char *folder, struct dl_err *err);
+/* The same with all of today's columns. That costs an older tape a copy, and needs a whole tape, not a snapshot. */
+DL_MUST_CHECK enum dl_rc dl_tape_db_open_current(struct dl_tape_db *tape, const char *folder, struct dl_err *err);
 void dl_tape_db_close(struct dl_tape_db *tape);
 
 /* Prepares a query; sqlite3_step gives its rows. */

@@ -180,8 +180,9 @@ static const struct migration {
     {10, bookmark_tables, NULL},
     {11, "ALTER TABLE participants ADD COLUMN sum INTEGER NOT NULL DEFAULT 0", NULL},
     {11, "ALTER TABLE participants ADD COLUMN spread TEXT NOT NULL DEFAULT ''", NULL},
-    /* Only a new job has no epoch yet. From 12 on, the file of invitations also marks the vouched ones. */
-    {12, "INSERT INTO meta SELECT 'allows_different_data', count(*) = 0 FROM epochs", NULL},
+    /* From 12 on, the file of invitations marks the vouched ones. From 13 on, every job trusts its learners alike and
+     * continues under today's merge rule. Its momentum is converted when a version is loaded (syncer/store/chain.h). */
+    {13, "DELETE FROM meta WHERE key IN ('allows_different_data', 'trusted_weights')", NULL},
 };
 
 /* Leaves `out` unchanged if the query returns no row. */

@@ -8,7 +8,7 @@
 #include "common/err.h"
 
 /* The schema number versions the whole state folder, including the files and blobs that the database refers to. */
-#define DL_TAPE_SCHEMA 12
+#define DL_TAPE_SCHEMA 13
 #define DL_TAPE_SCHEMA_OLDEST 3 /* Earlier schemas used another content hash. */
 /* The oldest schema that has everything that readers (tape_db.h) query. They read older tapes from a migrated copy. */
 #define DL_TAPE_SCHEMA_READABLE 4

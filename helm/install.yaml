@@ -8,7 +8,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
     app.kubernetes.io/part-of: diloco
 value: -10
 preemptionPolicy: Never
@@ -24,7 +24,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
     app.kubernetes.io/part-of: diloco
     pod-security.kubernetes.io/enforce: restricted
 ---
@@ -38,7 +38,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
     app.kubernetes.io/part-of: diloco
 spec:
   podSelector:
@@ -80,7 +80,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
     app.kubernetes.io/part-of: diloco
 spec:
   maxUnavailable: 1
@@ -101,7 +101,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
     app.kubernetes.io/part-of: diloco
 automountServiceAccountToken: false
 ---
@@ -115,7 +115,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
     app.kubernetes.io/part-of: diloco
 spec:
   group: diloco.dev
@@ -1483,7 +1483,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
     app.kubernetes.io/part-of: diloco
 rules:
   - apiGroups: [diloco.dev]
@@ -1529,7 +1529,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
     app.kubernetes.io/part-of: diloco
 rules:
 - apiGroups: [""]
@@ -1545,7 +1545,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
     app.kubernetes.io/part-of: diloco
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
@@ -1563,7 +1563,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
     app.kubernetes.io/part-of: diloco
     rbac.authorization.k8s.io/aggregate-to-view: "true"
 rules:
@@ -1580,7 +1580,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
     app.kubernetes.io/part-of: diloco
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: diloco-operator-jobs}
 subjects:
@@ -1598,7 +1598,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
     app.kubernetes.io/part-of: diloco
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: diloco-operator-nodes}
 subjects:
@@ -1617,7 +1617,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
     app.kubernetes.io/part-of: diloco
 rules:
 - apiGroups: [coordination.k8s.io]
@@ -1645,7 +1645,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
     app.kubernetes.io/part-of: diloco
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: diloco-operator-lease}
 subjects:
@@ -1664,7 +1664,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
     app.kubernetes.io/part-of: diloco
 spec:
   selector:
@@ -1684,7 +1684,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
     app.kubernetes.io/part-of: diloco
 spec:
   replicas: 2
@@ -1699,7 +1699,7 @@ spec:
         app.kubernetes.io/name: diloco
         app.kubernetes.io/instance: diloco
         app.kubernetes.io/component: operator
-        app.kubernetes.io/version: "0.8.0"
+        app.kubernetes.io/version: "0.9.0"
         app.kubernetes.io/part-of: diloco
       annotations:
         kubectl.kubernetes.io/default-container: operator
@@ -1715,7 +1715,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
       - name: operator
-        image: diloco-operator:0.8.0
+        image: diloco-operator:0.9.0
         imagePullPolicy: IfNotPresent
         args:
         - --leader-elect
@@ -1723,8 +1723,8 @@ spec:
         - --lease-name=diloco-operator
         - --metrics-listen=:8080
         - --health-listen=:8081
-        - --syncer-image=diloco-syncer:0.8.0
-        - --worker-image=diloco-worker:0.8.0
+        - --syncer-image=diloco-syncer:0.9.0
+        - --worker-image=diloco-worker:0.9.0
         - --image-pull-policy=IfNotPresent
         - --syncer-memory-max=32Gi
         - --syncer-cpu-max=2
@@ -1781,7 +1781,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
     app.kubernetes.io/part-of: diloco
 ---
 # Source: diloco/templates/podpolicy.yaml
@@ -1793,7 +1793,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
     app.kubernetes.io/part-of: diloco
 spec:
   failurePolicy: Fail
@@ -1849,7 +1849,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
     app.kubernetes.io/part-of: diloco
 spec:
   failurePolicy: Fail
@@ -1918,7 +1918,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
     app.kubernetes.io/part-of: diloco
 spec:
   policyName: diloco-operator-objects
@@ -1933,7 +1933,7 @@ metadata:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco
     app.kubernetes.io/component: operator
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
     app.kubernetes.io/part-of: diloco
 spec:
   policyName: diloco-operator-pods

@@ -13,7 +13,7 @@ struct op_inviter {
     struct op_target target;
     char secret[DL_SECRET_BYTES_MAX];
     struct dl_grants grants; /* According to shard 0. */
-    bool takes_vouches;      /* False with sync.trust open, and in a job that began before 0.4.0. */
+    bool takes_vouches;      /* False with sync.trust open. */
     char *manifest;
     struct dl_spec *spec;
 };

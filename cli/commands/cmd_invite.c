@@ -230,10 +230,7 @@ static enum dl_rc revoke_grants(const struct arguments *arguments, struct op_inv
 static enum dl_rc vouch(const struct arguments *arguments, struct op_inviter *job, struct dl_err *err)
 {
     if (!job->takes_vouches && !arguments->accepts_code) {
-        return dl_err_set(err, DL_EINVAL, "this job checks the direction of every learner, because %s",
-                          job->spec->sync.trust == DL_TRUST_OPEN
-                              ? "sync.trust is open"
-                              : "it began before version 0.4.0: export it, and start a new job from those weights");
+        return dl_err_set(err, DL_EINVAL, "this job checks the direction of every learner, because sync.trust is open");
     }
     bool has_any = false;
     for (uint32_t i = 0; i < job->grants.count; i++) {

@@ -382,8 +382,8 @@ enum dl_rc dl_spec_read(const struct dl_node *root, const char *origin, const st
         r.spec->learners.has_max = was_seen(&r, "learners.max");
         const struct dl_node *rule =
             dl_node_get(dl_node_get(dl_node_get(root, "metadata"), "annotations"), DL_RULE_ANNOTATION);
-        rc = dl_rule_resolve(r.spec, rule != NULL && rule->kind == DL_NODE_SCALAR ? rule->text : NULL, how->before,
-                             how->is_recorded, err);
+        rc =
+            dl_rule_resolve(r.spec, rule != NULL && rule->kind == DL_NODE_SCALAR ? rule->text : NULL, how->before, err);
         rc = rc == DL_OK ? dl_spec_check(r.spec, was_seen(&r, "learners.replicas"), warnings, err) : rc;
         if (how->before != NULL && how->before->learners.max == DL_LEARNERS_MAX_PRESET &&
             dl_pools_reach(&how->before->learners) > DL_LEARNERS_MAX_PRESET) {

@@ -33,7 +33,7 @@ double dl_outer_gain(const struct dl_sync_spec *sync)
     return sync->outer.learning_rate / (sync->outer.type == DL_OUTER_NESTEROV ? 1 - sync->outer.momentum : 1);
 }
 
-enum dl_rc dl_rule_resolve(struct dl_spec *spec, const char *annotation, const struct dl_spec *before, bool is_recorded,
+enum dl_rc dl_rule_resolve(struct dl_spec *spec, const char *annotation, const struct dl_spec *before,
                            struct dl_err *err)
 {
     struct dl_sync_spec *sync = &spec->sync;
@@ -58,7 +58,7 @@ enum dl_rc dl_rule_resolve(struct dl_spec *spec, const char *annotation, const s
         sync->tuned.outer = sync->tuned.method = sync->tuned.fragments = sync->tuned.layout = false;
         return DL_OK;
     }
-    sync->rule = before != NULL ? before->sync.rule : is_recorded ? (enum dl_merge_rule)named : DL_RULE_DEFAULT;
+    sync->rule = DL_RULE_DEFAULT;
     sync->merge.method = DL_MERGE_MEAN;
     /* Shards must agree on the count whichever learner reaches them first, and a budget of rounds depends on it. */
     sync->tuned.fragments &= spec->syncer.shards == 1 && spec->training.round_budget == 0;
@@ -80,15 +80,19 @@ enum dl_rc dl_rule_adopt(struct dl_spec *spec, const struct dl_spec *stored, str
     sync->tuned.outer &= kept->tuned.outer;
     sync->tuned.fragments &= kept->tuned.fragments;
     sync->tuned.layout &= kept->tuned.layout;
-    return dl_rule_resolve(spec, NULL, stored, false, err);
+    return dl_rule_resolve(spec, NULL, stored, err);
 }
 
 enum dl_merge_rule dl_rule_of_tape(const char *json, const struct dl_sync_spec *sync)
 {
+    const char *found = strstr(json, DL_RULE_MEMBER);
+    if (found != NULL && sync->rule == DL_RULE_DEFAULT) {
+        return (enum dl_merge_rule)strtoul(found + strlen(DL_RULE_MEMBER), NULL, 10);
+    }
     const struct dl_sync_tuned *tuned = &sync->tuned;
     bool omits =
         tuned->interval || tuned->overlap || tuned->compression || tuned->broadcast_compression || tuned->apply;
-    return omits || strstr(json, DL_RULE_MEMBER) != NULL ? sync->rule : DL_RULE_PLAIN;
+    return omits || found != NULL ? sync->rule : DL_RULE_PLAIN;
 }
 
 void dl_rule_untape(char *json)
@@ -114,7 +118,7 @@ bool dl_sync_streams(const struct dl_sync_spec *sync)
 /* Only the default rule merges by the mean. Among untrusted learners, each one's vote needs its own push. */
 bool dl_sync_allows_sums(const struct dl_sync_spec *sync)
 {
-    return dl_sync_is_adaptive(sync) && sync->rule >= DL_RULE_FAITHFUL && sync->trust != DL_TRUST_OPEN;
+    return dl_sync_is_adaptive(sync) && sync->rule >= DL_RULE_ORTHOGONAL && sync->trust != DL_TRUST_OPEN;
 }
 
 uint32_t dl_sync_interval_for(const struct dl_sync_spec *sync, uint32_t learners)
@@ -125,7 +129,7 @@ uint32_t dl_sync_interval_for(const struct dl_sync_spec *sync, uint32_t learners
 uint32_t dl_sync_interval_in_run(const struct dl_sync_spec *sync, uint32_t learners, uint64_t steps)
 {
     uint64_t most = DL_MIN((uint64_t)LEARNER_STEPS / DL_MAX(learners, 1u), steps > 0 ? steps / RUN_SYNCS : UINT64_MAX);
-    bool is_open = sync->rule >= DL_RULE_MEASURED && sync->tuned.interval;
+    bool is_open = sync->rule >= DL_RULE_ORTHOGONAL && sync->tuned.interval;
     return is_open ? DL_MIN(sync->interval, DL_MAX((uint32_t)most, INTERVAL_MIN)) : sync->interval;
 }
 
@@ -159,7 +163,7 @@ enum dl_codec dl_fast_push_codec(const struct dl_sync_spec *sync, uint32_t inter
 
 bool dl_sync_may_be_fine_tuning(const struct dl_sync_spec *sync, enum dl_stage stage)
 {
-    return sync->rule >= DL_RULE_MEASURED && stage != DL_STAGE_PRETRAINING;
+    return sync->rule >= DL_RULE_ORTHOGONAL && stage != DL_STAGE_PRETRAINING;
 }
 
 uint32_t dl_codec_interval(uint32_t interval, bool may_be_fine_tuning)

@@ -1,9 +1,8 @@
 /* dl_merge_rule: which merge rule a job uses, and the settings that follow from it (docs/algorithm.md).
  *
- * A job keeps its rule for life, so that its stored state fits and its tape still verifies. dl_spec_to_json records the
- * rule as an annotation, because older learners reject unknown fields. They reject an unknown rule, too. Only the
- * syncer acts differently from DL_RULE_MEASURED on, so only the tape names these rules, and all other copies of the job
- * say DL_RULE_ORTHOGONAL. The same holds for DL_RULE_IDLE_EXPERTS, where they say nothing. Pure; any thread. */
+ * A running job has DL_RULE_DEFAULT, or DL_RULE_IDLE_EXPERTS if its manifest chooses the merge. The others occur only
+ * in replay. The tape names each epoch's rule in an annotation. All other copies of the job say DL_RULE_ORTHOGONAL for
+ * the default and nothing otherwise, because a change of their text would restart running pods. Pure; any thread. */
 #ifndef DL_COMMON_SPEC_RULE_H
 #define DL_COMMON_SPEC_RULE_H
 
@@ -14,10 +13,9 @@
 #define DL_RULE_DEFAULT DL_RULE_TRUSTING
 
 /* Sets spec->sync.rule and the fields that the manifest leaves to it. `annotation` is the value of DL_RULE_ANNOTATION,
- * and `before` the job that is resumed; both may be NULL. The annotation decides only in a job that
- * `is_recorded`. DL_EINVAL: the rule is unknown or would change. */
+ * and `before` the job that is resumed; both may be NULL. DL_EINVAL: the rule is unknown or would change. */
 DL_MUST_CHECK enum dl_rc dl_rule_resolve(struct dl_spec *spec, const char *annotation, const struct dl_spec *before,
-                                         bool is_recorded, struct dl_err *err);
+                                         struct dl_err *err);
 
 /* Gives a job that is restored from a backup the rule and the fragments of the `stored` one, as far as its manifest
  * leaves them open. DL_EINVAL: the manifest asks for another rule. */

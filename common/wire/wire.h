@@ -321,7 +321,7 @@ struct dl_wire_pull {
     /* Optional fields. */
     uint8_t codec;       /* enum dl_codec of the push. */
     uint64_t min_base;   /* Take the snapshot once this version is applied. 0: the pull only ends a wait. */
-    uint8_t step_scale;  /* The learner should multiply its learning rate by so many percent; 0: nothing is asked. */
+    uint8_t step_scale;  /* Unused. It keeps the tags of the next fields. */
     uint8_t is_faithful; /* 1: the push is for DL_RULE_FAITHFUL. */
     uint8_t stage;       /* From the shard that decides it: 1 + enum dl_stage. */
     uint64_t job_steps;  /* The job's count of steps. */
@@ -350,7 +350,7 @@ struct dl_wire_push {
     uint64_t tape;  /* What the snapshot depends on was sent in TAPEs up to this position. */
     /* Optional fields. */
     uint64_t sent_ns;   /* The sender's clock, for dl_meter. */
-    uint8_t step_scale; /* The percent of its learning rate that the trainer applies; 0: all of it. */
+    uint8_t step_scale; /* Unused. It keeps the tags of the next fields. */
     uint8_t stage;      /* That of the last PULL that had one, for the other shards. */
     uint8_t is_held;    /* 1: a relay keeps the data back, to add them to those of others (relay.h). */
     uint8_t has_tail;   /* 1: as DL_PULL_TAIL asks. */

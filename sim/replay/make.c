@@ -168,6 +168,11 @@ static enum dl_rc run_merge(struct sim_replay *replay, const struct sim_commit *
     if (rc != DL_OK) {
         return rc;
     }
+    if (before->state_bytes != after->state_bytes) {
+        return dl_err_set(err, DL_ECORRUPT,
+                          "fragment %u, version %" PRIu64 ": its outer optimizer is not its predecessor's",
+                          commit->fragment, commit->version);
+    }
     memcpy(after->state, before->state, after->state_bytes);
     struct sy_outer_state outer = sy_outer_state_in(sync, elements, after->state, after->residual);
     struct delta delta = {packing, after->delta};
@@ -318,7 +323,11 @@ static enum dl_rc make_recovered(struct sim_replay *replay, const struct sim_com
     const struct sim_version *source = &replay->versions[from];
     struct sim_version *target = &replay->versions[to];
     memcpy(target->values, source->values, bytes);
-    memcpy(target->state, source->state, target->state_bytes);
+    if (sy_outer_state_needs_compacting(bytes / sizeof(float), source->state_bytes, target->state_bytes)) {
+        sy_outer_state_compact(bytes / sizeof(float), source->state, target->state);
+    } else {
+        memcpy(target->state, source->state, DL_MIN(source->state_bytes, target->state_bytes));
+    }
     sim_replay_use(replay, from, true);
     return DL_OK;
 }

@@ -256,45 +256,22 @@ static enum dl_rc read_pushes(struct tape *tape, struct sim_commit *commit, sqli
     return code == SQLITE_DONE ? DL_OK : dl_tape_db_fail(&tape->db, "participants", err);
 }
 
-#define PUSHES_WITH(added)                                                                                             \
-    "SELECT learner, uid, nonce, step, base_version, steps, tokens, weight, norm, " added                              \
-    " FROM participants WHERE fragment = ? AND version = ? ORDER BY learner, admission"
+static const char pushes_sql[] =
+    "SELECT learner, uid, nonce, step, base_version, steps, tokens, weight, norm, trimmed, skips_buffers, sum, spread"
+    " FROM participants WHERE fragment = ? AND version = ? ORDER BY learner, admission";
 
-#define COMMITS_WITH(added)                                                                                            \
-    "SELECT fragment, version, round, epoch, wall_ns, hash, kept, recovered, " added                                   \
-    " FROM commits c WHERE version > coalesce((SELECT max(version) FROM pruned WHERE fragment = c.fragment), 0)"       \
-    " ORDER BY fragment, version"
+static const char commits_sql[] =
+    "SELECT fragment, version, round, epoch, wall_ns, hash, kept, recovered,"
+    " boost, gain, decay, codec, drops_residual, raw, slow_decay"
+    " FROM commits c WHERE version > coalesce((SELECT max(version) FROM pruned WHERE fragment = c.fragment), 0)"
+    " ORDER BY fragment, version";
 
 static enum dl_rc read_commits(struct tape *tape, struct dl_err *err)
 {
     struct sim_record *record = tape->record;
-    DL_AUTO_QUERY *row = NULL, *pushes = NULL, *column = NULL;
-    /* Older tapes lack the last columns, and those of the momentum and the delta. */
-    static const char *const commits[] = {COMMITS_WITH("0, 0, 0, 0, 0, 0, 0"),
-                                          COMMITS_WITH("boost, gain, decay, 0, 0, 0, 0"),
-                                          COMMITS_WITH("boost, gain, decay, codec, drops_residual, 0, 0"),
-                                          COMMITS_WITH("boost, gain, decay, codec, drops_residual, raw, 0"),
-                                          COMMITS_WITH("boost, gain, decay, codec, drops_residual, raw, slow_decay")};
-    static const char *const queries[] = {PUSHES_WITH("0, 0, 0"), PUSHES_WITH("trimmed, 0, 0"),
-                                          PUSHES_WITH("trimmed, skips_buffers, 0"),
-                                          PUSHES_WITH("trimmed, skips_buffers, sum, spread")};
-    enum dl_rc rc = dl_tape_db_query(&tape->db,
-                                     "SELECT count(*), (SELECT count(*) FROM pragma_table_info('commits')"
-                                     " WHERE name IN ('gain', 'codec', 'raw', 'slow_decay'))"
-                                     " FROM pragma_table_info('participants')"
-                                     " WHERE name IN ('trimmed', 'skips_buffers', 'sum')",
-                                     &column, err);
-    if (rc != DL_OK) {
-        return rc;
-    }
-    if (sqlite3_step(column) != SQLITE_ROW) {
-        return dl_tape_db_fail(&tape->db, "the tables' columns", err);
-    }
-    const char *query = queries[DL_MIN(u32(column, 0), 3u)];
-    rc = dl_tape_db_query(&tape->db, commits[DL_MIN(u32(column, 1), 4u)], &row, err);
-    if (rc == DL_OK) {
-        rc = dl_tape_db_query(&tape->db, query, &pushes, err);
-    }
+    DL_AUTO_QUERY *row = NULL, *pushes = NULL;
+    enum dl_rc rc = dl_tape_db_query(&tape->db, commits_sql, &row, err);
+    rc = rc == DL_OK ? dl_tape_db_query(&tape->db, pushes_sql, &pushes, err) : rc;
     int code = rc == DL_OK ? sqlite3_step(row) : SQLITE_DONE;
     for (; rc == DL_OK && code == SQLITE_ROW; code = sqlite3_step(row)) {
         uint32_t fragment = u32(row, 0);
@@ -364,7 +341,7 @@ static enum dl_rc read_all(struct tape *tape, struct dl_err *err)
 enum dl_rc sim_record_read(struct sim_record *record, const char *folder, struct dl_err *err)
 {
     struct tape tape = {.record = record};
-    enum dl_rc rc = dl_tape_db_open(&tape.db, folder, err);
+    enum dl_rc rc = dl_tape_db_open_current(&tape.db, folder, err);
     if (rc == DL_OK) {
         rc = read_all(&tape, err);
     }

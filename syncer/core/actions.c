@@ -41,7 +41,6 @@ bool sy_core_next_action(struct sy_core *core, struct sy_action *action)
                                                 .flags = queued->flags,
                                                 .codec = queued->codec,
                                                 .min_base = queued->tokens,
-                                                .step_scale = sy_core_step_scale(core, queued->member),
                                                 .is_faithful = sy_core_is_faithful(core),
                                                 .stage = sy_stage_announced(&core->stage),
                                                 .job_steps = (uint64_t)llround(core->steps.merged),

@@ -122,8 +122,6 @@ struct sy_core_config {
     uint64_t epoch;             /* Incarnation of this syncer process. */
     const char *site;           /* The zone that it runs in. Empty: unknown. NULL: there are no zones. */
     bool was_rolled_back;       /* A rollback or a restore has discarded training that learners may still hold. */
-    bool allows_different_data; /* False in jobs that began before 0.4.0, which check every learner's direction. */
-    bool limits_all_weights;    /* The job began before 0.7.0. Only merge rules 1 and 2 need this to tell. */
     /* Chooses the elements that directions are sketched by, where none was restored: random, and told to nobody. */
     uint64_t seed;
     /* In a job of three learners or more, the first state waits so long for a second learner: the first one may have

@@ -16,7 +16,7 @@
 
 bool sy_core_takes_vouches(const struct sy_core *core)
 {
-    return core->allows_different_data && core->shard.spec->sync.trust != DL_TRUST_OPEN;
+    return core->shard.spec->sync.trust != DL_TRUST_OPEN;
 }
 
 void sy_core_set_vouched(struct sy_core *core, uint32_t learner, bool is_vouched)
@@ -26,19 +26,12 @@ void sy_core_set_vouched(struct sy_core *core, uint32_t learner, bool is_vouched
 
 bool sy_judge_is_exempt(const struct sy_core *core, uint32_t m)
 {
-    return core->allows_different_data && sy_is_trusted(&core->roster, core->roster.members[m].learner);
-}
-
-bool sy_judge_has_trusted_weights(const struct sy_core *core)
-{
-    enum dl_merge_rule rule = core->shard.spec->sync.rule;
-    return rule < DL_RULE_ORTHOGONAL ? !core->limits_all_weights : rule >= DL_RULE_TRUSTING;
+    return sy_is_trusted(&core->roster, core->roster.members[m].learner);
 }
 
 bool sy_judge_weighs_by_work(const struct sy_core *core, uint32_t m)
 {
-    return sy_judge_has_trusted_weights(core) && sy_is_trusted(&core->roster, core->roster.members[m].learner) &&
-           !sy_doubt_limits_all(&core->guard.doubt);
+    return sy_judge_is_exempt(core, m) && !sy_doubt_limits_all(&core->guard.doubt);
 }
 
 enum sy_dissent sy_core_dissent(const struct sy_core *core, uint32_t m)

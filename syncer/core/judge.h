@@ -6,8 +6,6 @@
 
 /* Whether the member's pushes are merged whatever their direction. */
 bool sy_judge_is_exempt(const struct sy_core *core, uint32_t m);
-/* Whether trusted learners count by the work that they report. Jobs that began with limits for all keep those. */
-bool sy_judge_has_trusted_weights(const struct sy_core *core);
 bool sy_judge_weighs_by_work(const struct sy_core *core, uint32_t m); /* That applies to this member now. */
 /* Refuses the pushes that are absurd or pull the other way, and bounds the others. */
 void sy_judge(struct sy_core *core, uint32_t local);

@@ -66,13 +66,10 @@ static const char *remedy_for(const struct sy_core *core, uint32_t m)
     if (!is_stronger(core, m) || sy_judge_weighs_by_work(core, m)) {
         return "they are much longer than the others', so check its learning rate and its data";
     }
-    if (may_trust && sy_judge_has_trusted_weights(core)) {
+    if (may_trust) {
         return "it does more work than the others, so if you trust its site, run `diloco vouch RUN|ddj/JOB SITE`";
     }
-    /* In such a job the limits of sync.trust full follow a push's length, which a larger batch hardly raises. */
-    return may_trust && !is_larger(core, m)
-               ? "it is faster than the others, so if you trust all learners, set sync.trust to full"
-               : "it does more work than the others, so make their speeds and batch sizes more alike";
+    return "it does more work than the others, so make their speeds and batch sizes more alike";
 }
 
 static void describe(const struct sy_core *core, uint32_t m, char *text, size_t size)

@@ -123,8 +123,6 @@ static void configure(struct sy_core *core, const struct sy_core_config *config)
     const struct dl_spec *spec = config->spec;
     uint32_t shards = spec->syncer.shards;
     core->epoch = config->epoch;
-    core->allows_different_data = config->allows_different_data;
-    core->limits_all_weights = config->limits_all_weights;
     core->was_rolled_back = config->was_rolled_back;
     core->step_tokens = dl_step_tokens(&spec->training, spec->learners.replicas);
     core->term = config->term;

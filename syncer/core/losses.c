@@ -60,7 +60,7 @@ static void tell_restraint(struct sy_losses *losses)
 {
     const struct sy_shard *shard = losses->claims->shard;
     const struct sy_divergence *state = &losses->divergence;
-    if (shard->spec->sync.rule < DL_RULE_MEASURED || state->restraint != (losses->is_restrained ? 0 : 1)) {
+    if (shard->spec->sync.rule < DL_RULE_ORTHOGONAL || state->restraint != (losses->is_restrained ? 0 : 1)) {
         return;
     }
     losses->is_restrained = !losses->is_restrained;

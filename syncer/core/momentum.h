@@ -8,11 +8,8 @@
 /* Whether the pulls of this member ask for orthogonalized pushes, except in a last round. */
 bool sy_core_orthogonalizes(const struct sy_core *core, uint32_t member);
 
-/* Whether they ask for the pushes of DL_RULE_FAITHFUL. */
+/* Whether they ask for the pushes of DL_RULE_DEFAULT. */
 bool sy_core_is_faithful(const struct sy_core *core);
-
-/* The step scale for a pull of this member, in percent; 0: none. It is fixed once the run's length is known. */
-uint8_t sy_core_step_scale(struct sy_core *core, uint32_t member);
 
 /* The step of a fragment's closed round, from its MERGE until sy_core_on_committed. All zero with other rules. */
 struct sy_momentum sy_core_momentum(const struct sy_core *core, uint32_t fragment);

@@ -158,7 +158,6 @@ enum dl_verdict sy_core_on_push(struct sy_core *core, int64_t now_ns, uint32_t m
     sy_event(core, now_ns);
     sy_roster_heard(&core->roster, m);
     sy_reports_boundary(&core->reports, m);
-    core->conduct[m].step_scale = push->step_scale;
     core->stage.repeated[m] = push->stage;
     core->rounds.messages++;
     uint32_t local = sy_fragment_local(&core->shard, push->fragment);

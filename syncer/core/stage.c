@@ -73,14 +73,14 @@ enum dl_stage sy_stage_in_force(const struct sy_stage *stage)
     return declared != DL_STAGE_AUTO ? declared : stage->decided;
 }
 
-static bool is_faithful(const struct sy_stage *stage)
+static bool has_stage(const struct sy_stage *stage)
 {
-    return stage->roster->shard->spec->sync.rule >= DL_RULE_FAITHFUL;
+    return stage->roster->shard->spec->sync.rule >= DL_RULE_ORTHOGONAL;
 }
 
 uint8_t sy_stage_announced(const struct sy_stage *stage)
 {
-    return is_faithful(stage) && stage->is_decider ? (uint8_t)(1 + stage->decided) : 0;
+    return has_stage(stage) && stage->is_decider ? (uint8_t)(1 + stage->decided) : 0;
 }
 
 bool sy_stage_is_ambiguous(const struct sy_stage *stage, double steps, double run_steps)
@@ -88,8 +88,8 @@ bool sy_stage_is_ambiguous(const struct sy_stage *stage, double steps, double ru
     const struct sy_shard *shard = stage->roster->shard;
     bool is_fine_tuning =
         stage->decided == DL_STAGE_FINE_TUNING || (stage->decided == DL_STAGE_AUTO && steps < SY_TRAINED_STEPS);
-    return is_fine_tuning && is_faithful(stage) && shard->spec->training.stage == DL_STAGE_AUTO &&
-           !stage->has_factors && fmax(steps, run_steps) >= CONTINUED_STEPS_MIN && sy_shard_squares(shard).trained > 0;
+    return is_fine_tuning && has_stage(stage) && shard->spec->training.stage == DL_STAGE_AUTO && !stage->has_factors &&
+           fmax(steps, run_steps) >= CONTINUED_STEPS_MIN && sy_shard_squares(shard).trained > 0;
 }
 
 /* Takes the stage that most learners repeat. */
@@ -113,13 +113,13 @@ static void follow(const struct sy_stage *stage, enum dl_stage *found)
 static enum dl_stage judge(struct sy_stage *stage, double steps, double interval)
 {
     struct sy_squares squares = sy_shard_squares(stage->roster->shard);
-    if (is_faithful(stage) && stage->has_factors && squares.zeros > 0) {
+    if (stage->has_factors && squares.zeros > 0) {
         return DL_STAGE_FINE_TUNING;
     }
     if (sy_momentum_is_pretraining(squares, steps, interval)) {
         return DL_STAGE_PRETRAINING;
     }
-    if (!is_faithful(stage) || !(squares.weights > 0)) {
+    if (!(squares.weights > 0)) {
         return DL_STAGE_AUTO;
     }
     /* Weights that were random at that deadline come to look trained later on. */
@@ -131,12 +131,11 @@ static enum dl_stage judge(struct sy_stage *stage, double steps, double interval
 void sy_stage_update(struct sy_stage *stage, double steps, double interval)
 {
     const struct sy_shard *shard = stage->roster->shard;
-    if (shard->spec->sync.rule < DL_RULE_MEASURED || !shard->has_matrices ||
-        shard->spec->training.stage != DL_STAGE_AUTO) {
+    if (!has_stage(stage) || !shard->has_matrices || shard->spec->training.stage != DL_STAGE_AUTO) {
         return;
     }
     enum dl_stage found = stage->decided;
-    if (is_faithful(stage) && !stage->is_decider) {
+    if (!stage->is_decider) {
         follow(stage, &found);
     } else if (found == DL_STAGE_AUTO) {
         found = judge(stage, steps, interval);

@@ -2,9 +2,7 @@
  *
  * training.stage declares it. Otherwise the merges' measurements decide, once: a run that is not found to be
  * pretraining by a deadline is fine-tuning for good, however long it lasts. Shards do not talk to each other, so one of
- * them decides and tells the learners in its pulls. The others follow what most learners repeat in their pushes.
- *
- * Before DL_RULE_FAITHFUL, each shard decides by itself, and without a deadline. */
+ * them decides and tells the learners in its pulls. The others follow what most learners repeat in their pushes. */
 #ifndef DL_SYNCER_CORE_STAGE_H
 #define DL_SYNCER_CORE_STAGE_H
 

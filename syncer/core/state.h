@@ -31,7 +31,6 @@ struct sy_conduct { /* How a member's pushes have fared. */
     uint8_t refused_as;                           /* The enum dl_verdict of the last refusal. */
     uint8_t dissents;                             /* Consecutive pushes that failed the direction check; saturates. */
     uint8_t dissent_shown;                        /* The warning lasts for so many more pushes. */
-    uint8_t step_scale;                           /* As its last push said. */
     uint32_t final_pushes[DL_SPEC_FRAGMENTS_MAX]; /* Since the job began to finish. */
     bool joined_untrained;                        /* Its process had made no step at a HELLO to this process. */
 };
@@ -61,9 +60,7 @@ struct sy_core {
     uint64_t epoch;
     uint32_t term;
     bool was_rolled_back;
-    bool allows_different_data, limits_all_weights;
     uint64_t step_tokens; /* Tokens of one step of all learners, as the job began. */
-    uint8_t step_scale;   /* See sy_core_step_scale; 0: not known yet. */
     void *memory;         /* Holds all arrays. */
 
     struct sy_queue queue;

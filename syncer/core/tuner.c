@@ -198,7 +198,7 @@ static struct sy_link_plan plan_link(const struct dl_sync_spec *sync, const stru
     plan.steps = plan.busy_steps / LOAD_MAX;
     plan.is_too_slow = plan.steps > (sync->tuned.interval ? SY_SLOWEST_INTERVALS : 1 / LOAD_MAX) * sync->interval &&
                        !is_slowed_by_syncer(work, plan.steps);
-    bool is_shortened = sync->rule >= DL_RULE_MEASURED && work->sync_seconds == 0 && work->interval < sync->interval;
+    bool is_shortened = sync->rule >= DL_RULE_ORTHOGONAL && work->sync_seconds == 0 && work->interval < sync->interval;
     if (plan.overlaps_warmup || is_shortened) {
         /* Snapshots and updates stall the trainer, too, so waitShare also limits how far the interval is shortened.
          * So does the measured cost of a sync, unless a slow link or disk explains it. */

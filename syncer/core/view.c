@@ -269,7 +269,7 @@ void sy_core_view(const struct sy_core *core, int64_t now_ns, struct sy_core_vie
         .connected = core->roster.connected,
         .wanted = core->roster.wanted,
         .job_steps = (uint64_t)llround(core->steps.merged),
-        .has_stage = core->shard.spec->sync.rule >= DL_RULE_MEASURED && core->shard.has_matrices,
+        .has_stage = core->shard.spec->sync.rule >= DL_RULE_ORTHOGONAL && core->shard.has_matrices,
         .stage = sy_stage_in_force(&core->stage),
         .is_stage_ambiguous = sy_stage_is_ambiguous(&core->stage, core->steps.merged, core->warmup.run_steps),
         .is_warm = core->warmup.is_over,

@@ -3,17 +3,11 @@
 
 #include <math.h>
 
+#define GAIN_STEPS 2000.0
 /* AdamW divides by the gradient noise of one learner, which is sqrt(M) times that of all M together. So the mean of M
  * pushes is about sqrt(M) times shorter than data-parallel training's step, and the gain grows accordingly. */
-#define GAIN_FIRST 1.25
-#define GAIN_LATER 1.65
-#define GAIN_STEPS 2000.0
-/* DL_RULE_MEASURED multiplies weight decay by the gain, so its long runs need less of it. */
-#define MEASURED_GAIN 1.3
-#define MEASURED_GAIN_LATER 0.9
-#define MEASURED_GAIN_FROM 1000.0 /* It falls over GAIN_STEPS from this step on. */
-#define LEARNERS_MAX 16.0         /* More learners were not tried, and raise the gain no further. */
-/* With DL_RULE_FAITHFUL the gain equals the spread up to this interval. An outer gradient grows more slowly than its
+#define LEARNERS_MAX 16.0 /* More learners were not tried, and raise the gain no further. */
+/* The gain equals the spread up to this interval. An outer gradient grows more slowly than its
  * interval, so longer intervals get up to twice that gain, phased in over GAIN_STEPS. */
 #define GAIN_INTERVAL 24.0
 /* The boost helps while the loss falls quickly, and later only adds noise. It has halved after so many steps. */
@@ -29,10 +23,8 @@
 #define SLOW_DECAY_MIN 0.8
 /* The first rounds are almost plain, since a short fine-tuning run could not recover from overshooting. */
 #define RAMP_MERGES 12.0
-#define FADE_SHARE 0.4        /* Over this last share of the budget, the step fades to the plain mean. */
-#define FADE_HORIZONS 5.0     /* With DL_RULE_FAITHFUL it takes at most so many of the momentum's time constants. */
-#define UNSCALED_STEPS 1600.0 /* Runs up to this length keep their learning rate. */
-#define STEP_SCALE_MIN 0.4
+#define FADE_SHARE 0.4    /* Over this last share of the budget, the step fades to the plain mean. */
+#define FADE_HORIZONS 5.0 /* It takes at most so many of the momentum's time constants. */
 
 /* Pretraining moves the matrices by more than their L2 norm. Fine-tuning moves them by a few percent of it, or slowly
  * by a tenth at a high rate. Pretraining gains most if it orthogonalizes early, so a fast start needs less distance. */
@@ -48,55 +40,25 @@ static double horizon_of(const struct sy_momentum_round *round)
     return fmin(HORIZON_FIRST + HORIZON_SHARE * round->elapsed_steps, HORIZON_MAX);
 }
 
-/* Goes from `first` to `later` in GAIN_STEPS. */
-static double gain_after(double steps, double first, double later)
-{
-    return first + (later - first) * fmin(fmax(steps, 0) / GAIN_STEPS, 1);
-}
-
 static double fade_share(const struct sy_momentum_round *round)
 {
     double step_share = round->progress / fmax(round->elapsed_steps, 1);
-    return round->is_faithful && step_share > 0 ? fmin(FADE_HORIZONS * horizon_of(round) * step_share, FADE_SHARE)
-                                                : FADE_SHARE;
-}
-
-/* The schedule of both rules, for a spread of 1 and with the given share of its strength. */
-static struct sy_momentum schedule(const struct sy_momentum_round *round, double share, double gain)
-{
-    double strength = share * fmin((double)round->merges / RAMP_MERGES, 1) *
-                      fmin(fmax(1 - round->progress, 0) / fade_share(round), 1);
-    return (struct sy_momentum){.boost = strength / (1 + round->elapsed_steps / BOOST_STEPS),
-                                .gain = strength * gain,
-                                .decay = fmax(exp(-round->steps / horizon_of(round)), DECAY_MIN)};
-}
-
-static struct sy_momentum with_spread(struct sy_momentum step, double spread)
-{
-    step.boost *= sqrt(spread) - 1;
-    step.gain *= spread;
-    return step;
+    return step_share > 0 ? fmin(FADE_HORIZONS * horizon_of(round) * step_share, FADE_SHARE) : FADE_SHARE;
 }
 
 struct sy_momentum sy_momentum_schedule(const struct sy_momentum_round *round)
 {
-    double gain = gain_after(round->elapsed_steps, GAIN_FIRST, GAIN_LATER);
-    struct sy_momentum step =
-        with_spread(schedule(round, round->orthogonal, gain), sqrt(fmin(fmax(round->learners, 1), LEARNERS_MAX)));
-    step.gain /= round->step_scale;
-    return step;
-}
-
-struct sy_momentum sy_momentum_schedule_measured(const struct sy_momentum_round *round)
-{
-    double gain = round->is_faithful
-                      ? gain_after(round->elapsed_steps, 1, fmax(2 * round->steps / (round->steps + GAIN_INTERVAL), 1))
-                      : gain_after(round->elapsed_steps - MEASURED_GAIN_FROM, MEASURED_GAIN, MEASURED_GAIN_LATER);
-    struct sy_momentum step = schedule(round, round->capable * (1 - round->restraint), gain);
+    double later = fmax(2 * round->steps / (round->steps + GAIN_INTERVAL), 1);
+    double gain = 1 + (later - 1) * fmin(fmax(round->elapsed_steps, 0) / GAIN_STEPS, 1);
+    double strength = round->capable * (1 - round->restraint) * fmin((double)round->merges / RAMP_MERGES, 1) *
+                      fmin(fmax(1 - round->progress, 0) / fade_share(round), 1);
     double horizon = horizon_of(round);
-    step.slow_decay = fmax(exp(-round->steps / fmin(4 * horizon, horizon + SLOW_HORIZON_MORE)), SLOW_DECAY_MIN);
-    step.raw = fmax(round->capable - round->orthogonal, 0);
-    return step;
+    return (struct sy_momentum){
+        .boost = strength / (1 + round->elapsed_steps / BOOST_STEPS),
+        .gain = strength * gain,
+        .decay = fmax(exp(-round->steps / horizon), DECAY_MIN),
+        .slow_decay = fmax(exp(-round->steps / fmin(4 * horizon, horizon + SLOW_HORIZON_MORE)), SLOW_DECAY_MIN),
+        .raw = fmax(round->capable - round->orthogonal, 0)};
 }
 
 /* The mean cosine between two pushes. A single push is no evidence of agreement. */
@@ -112,7 +74,9 @@ static double agreement(struct sy_spread spread)
 struct sy_momentum sy_momentum_fit(struct sy_momentum round, struct sy_spread spread, bool is_matrix)
 {
     double ratio = fmin(spread.ratio, sqrt(LEARNERS_MAX));
-    struct sy_momentum step = with_spread(round, ratio);
+    struct sy_momentum step = round;
+    step.boost *= sqrt(ratio) - 1;
+    step.gain *= ratio;
     double slow_decay = round.slow_decay > 0 ? round.slow_decay : sqrt(sqrt(round.decay));
     step.decay += (is_matrix ? round.raw : 1) * (slow_decay - round.decay);
     if (is_matrix) {
@@ -133,9 +97,4 @@ bool sy_momentum_is_pretraining(struct sy_squares squares, double steps, double 
     double distance = fmin(FAST_DISTANCE * sqrt(fmax(steps / FAST_STEPS, 1)), PRETRAINING_DISTANCE);
     return squares.pushes * steps / interval * fmax(STRAIGHT_STEPS / interval, 1) >
            distance * distance * squares.matrices;
-}
-
-uint8_t sy_step_scale_percent(double run_steps)
-{
-    return (uint8_t)lround(100 * fmax(sqrt(UNSCALED_STEPS / fmax(run_steps, UNSCALED_STEPS)), STEP_SCALE_MIN));
 }

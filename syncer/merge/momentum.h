@@ -1,4 +1,4 @@
-/* sy_momentum: the outer step of DL_RULE_ORTHOGONAL, and its schedule. With g the mean of a round's pushes:
+/* sy_momentum: the outer step of the default merge rule, and its schedule. With g the mean of a round's pushes:
  *
  *     u = m + g,    m = decay * u,    G = G - (1 + boost) * g - gain * (1 - decay) * u
  *
@@ -14,7 +14,7 @@
 
 struct sy_momentum { /* All zero: a plain step. */
     double boost, gain, decay;
-    /* DL_RULE_MEASURED: the share of the round's weight whose pushes are not orthogonalized although they could be. */
+    /* The share of the round's weight whose pushes are not orthogonalized although they could be. */
     double raw;
     double slow_decay; /* For tensors that are not orthogonalized. 0, as in older tapes: the fourth root of `decay`. */
     bool drops_residual; /* The step follows a checkpoint, which has no residual (stream.h), and so can be replayed. */
@@ -35,23 +35,17 @@ struct sy_spread { /* How much a round's pushes differ in one slice (sample.h). 
 
 struct sy_momentum_round { /* What the schedule depends on. */
     uint64_t merges;       /* Merges of this fragment, including this one. */
-    double learners;       /* The effective number in the round: (sum of weights)^2 / sum of squared weights. */
     double orthogonal;     /* The share of the round's weight whose pushes are orthogonalized. */
-    double capable;        /* The share whose learners could orthogonalize. Older ones get the plain mean. */
+    double capable;        /* The share whose learners could orthogonalize. The others get the plain mean. */
     double restraint;      /* See syncer/core/divergence.h. */
-    double step_scale;     /* What its learners multiplied their learning rate by: the weighted mean. */
     double steps;          /* That its pushes cover. */
     double elapsed_steps;  /* That a learner has taken since the job began. */
     double progress;       /* The share of the budget that is used. */
-    bool is_faithful;      /* DL_RULE_FAITHFUL, under which the gain does not multiply weight decay. */
 };
 
-struct sy_momentum sy_momentum_schedule(const struct sy_momentum_round *round); /* For DL_RULE_ORTHOGONAL. */
-
-/* DL_RULE_MEASURED has two stages. The schedule gives a round's boost and gain per unit of spread, without regard to
- * `learners` and `step_scale`. The merge then fits them to each slice's spread (sample.h), with arithmetic that gives
- * the same bits everywhere. */
-struct sy_momentum sy_momentum_schedule_measured(const struct sy_momentum_round *round);
+/* The schedule gives a round's boost and gain per unit of spread. The merge then fits them to each slice's spread
+ * (sample.h), with arithmetic that gives the same bits everywhere. */
+struct sy_momentum sy_momentum_schedule(const struct sy_momentum_round *round);
 struct sy_momentum sy_momentum_fit(struct sy_momentum round, struct sy_spread spread, bool is_matrix);
 
 #define SY_TRAINED_STEPS 200.0 /* Pretrained weights are exempt this long: Adam's first steps move them far, too. */
@@ -59,9 +53,5 @@ struct sy_momentum sy_momentum_fit(struct sy_momentum round, struct sy_spread sp
 /* Whether learners should orthogonalize from now on: `squares` are those of all fragments, a learner has taken `steps`,
  * and one push covers `interval` of them. */
 bool sy_momentum_is_pretraining(struct sy_squares squares, double steps, double interval);
-
-/* DL_RULE_ORTHOGONAL: what learners should multiply their learning rate by in a run of so many steps, in percent.
- * The gain makes up for it. Learners that take smaller steps stray less from the model between merges. */
-uint8_t sy_step_scale_percent(double run_steps);
 
 #endif

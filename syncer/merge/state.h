@@ -26,4 +26,9 @@ struct sy_outer_state sy_outer_state_in(const struct dl_sync_spec *sync, uint64_
                                         void *residual);
 void sy_outer_state_set_steps(const struct dl_sync_spec *sync, uint64_t padded_elements, void *stored, uint64_t steps);
 
+/* A job that began before DL_RULE_COMPACT has stored its momentum in float32. If a state of `stored_bytes` is such a
+ * one and the reader wants the compact one, sy_outer_state_compact rounds it to that. */
+bool sy_outer_state_needs_compacting(uint64_t padded_elements, uint64_t stored_bytes, uint64_t wanted_bytes);
+void sy_outer_state_compact(uint64_t padded_elements, const void *stored, void *out);
+
 #endif

@@ -172,18 +172,6 @@ static enum dl_rc open_store(struct sy_server *server, struct dl_err *err)
     return rc;
 }
 
-static enum dl_rc read_flag(struct dl_tape_db *tape, const char *key, bool *out, struct dl_err *err)
-{
-    DL_AUTO_QUERY *row = NULL;
-    enum dl_rc rc = dl_tape_db_query(tape, "SELECT count(*) FROM meta WHERE key = ? AND value + 0", &row, err);
-    if (rc == DL_OK &&
-        (sqlite3_bind_text(row, 1, key, -1, SQLITE_STATIC) != SQLITE_OK || sqlite3_step(row) != SQLITE_ROW)) {
-        return dl_err_set(err, DL_EIO, "reading table meta of tape.db: %s", sqlite3_errmsg(sqlite3_db_handle(row)));
-    }
-    *out = rc == DL_OK && sqlite3_column_int(row, 0) > 0;
-    return rc;
-}
-
 /* Reads what the job's past decides. */
 static enum dl_rc read_lineage(struct sy_server *server, struct sy_core_config *config, struct dl_err *err)
 {
@@ -191,10 +179,6 @@ static enum dl_rc read_lineage(struct sy_server *server, struct sy_core_config *
     enum dl_rc rc = dl_tape_db_open(&tape, server->options->state_dir, err);
     rc = rc == DL_OK ? dl_lineage_run(&tape, &server->run, err) : rc;
     rc = rc == DL_OK ? dl_lineage_was_rolled_back(&tape, &config->was_rolled_back, err) : rc;
-    rc = rc == DL_OK ? read_flag(&tape, "allows_different_data", &config->allows_different_data, err) : rc;
-    bool has_trusted_weights = false;
-    rc = rc == DL_OK ? read_flag(&tape, "trusted_weights", &has_trusted_weights, err) : rc;
-    config->limits_all_weights = !has_trusted_weights;
     dl_tape_db_close(&tape);
     return rc;
 }
@@ -219,8 +203,7 @@ enum dl_rc sy_server_open_state(struct sy_server *server, struct dl_err *err)
         return dl_err_set(err, DL_EINVAL, "--shard %u: the job's %u fragments leave it none; use fewer shards",
                           options->shard, server->spec->sync.fragments);
     }
-    struct sy_core_config config = {
-        .spec = server->spec, .shard = options->shard, .allows_different_data = true, .first_state_ns = FIRST_STATE_NS};
+    struct sy_core_config config = {.spec = server->spec, .shard = options->shard, .first_state_ns = FIRST_STATE_NS};
     enum dl_rc rc = open_store(server, err);
     rc = rc == DL_OK && server->store != NULL ? read_lineage(server, &config, err) : rc;
     if (rc == DL_OK) {

@@ -8,6 +8,7 @@
 #include "common/hash/content.h"
 #include "common/mem.h"
 #include "common/tape_db.h"
+#include "syncer/merge/state.h"
 #include "syncer/store/internal.h"
 
 #define ROWS_WITH(columns)                                                                                             \
@@ -88,8 +89,8 @@ uint64_t sy_chain_link_bytes(const struct sy_chain_link *link, const struct dl_f
 }
 
 /* `*read` counts the files that were intact. */
-static enum dl_rc read_links(const struct sy_chain_source *source, const struct sy_chain *chain,
-                             struct sy_chain_target *target, uint32_t *read, struct dl_err *err)
+static enum dl_rc read_as_stored(const struct sy_chain_source *source, const struct sy_chain *chain,
+                                 struct sy_chain_target *target, uint32_t *read, struct dl_err *err)
 {
     const struct sy_store_folder folder = {source->dir, source->ops != NULL ? source->ops : &sy_store_ops_real};
     uint64_t hash = 0;
@@ -110,6 +111,33 @@ static enum dl_rc read_links(const struct sy_chain_source *source, const struct 
                           chain->links[chain->count - 1].file);
     }
     return DL_OK;
+}
+
+/* Deltas continue the momentum in the type that it was stored in, so it is converted last. */
+static enum dl_rc read_links(const struct sy_chain_source *source, const struct sy_chain *chain,
+                             struct sy_chain_target *target, uint32_t *read, struct dl_err *err)
+{
+    const struct sy_store_folder folder = {source->dir, source->ops != NULL ? source->ops : &sy_store_ops_real};
+    uint64_t elements = target->parameters_bytes / sizeof(float);
+    struct sy_chain_target stored = *target;
+    struct dl_err ignored;
+    target->was_compacted = false;
+    enum dl_rc rc = read_as_stored(source, chain, target, read, err);
+    if (rc != DL_EINVAL || *read != 0 || sy_store_file_state_bytes(&folder, chain->links, &stored, &ignored) != DL_OK ||
+        !sy_outer_state_needs_compacting(elements, stored.state_bytes, target->state_bytes)) {
+        return rc;
+    }
+    DL_AUTO_FREE void *state = stored.state = dl_alloc_aligned(stored.state_bytes);
+    if (state == NULL) {
+        return dl_err_set(err, DL_ENOMEM, "reading fragment %" PRIu32 ": no memory", target->fragment);
+    }
+    rc = read_as_stored(source, chain, &stored, read, err);
+    if (rc == DL_OK) {
+        sy_outer_state_compact(elements, state, target->state);
+        target->delta_bytes = stored.delta_bytes;
+        target->was_compacted = true;
+    }
+    return rc;
 }
 
 enum dl_rc sy_chain_read(const struct sy_chain_source *source, struct sy_chain_target *target, struct dl_err *err)

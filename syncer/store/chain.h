@@ -35,6 +35,7 @@ struct sy_chain_target {
     void *parameters, *state; /* The sizes must be those that were committed. `state` may be NULL, with 0 bytes. */
     uint64_t parameters_bytes, state_bytes;
     uint64_t delta_bytes; /* Result: how much was read on top of the whole file. */
+    bool was_compacted;   /* Result: the stored momentum is in float32, and `state` has it rounded (merge/state.h). */
 };
 
 /* Finds the shortest chain of a version, or with `skip` one that begins at an earlier whole file. DL_ENOTFOUND: none is

@@ -155,7 +155,6 @@ static enum dl_rc begin_epoch_in_transaction(struct sy_store *store, struct dl_e
         rc = claim(store, "shard", text, err);
     }
     rc = rc == DL_OK ? raise_epoch(store, err) : rc;
-    rc = rc == DL_OK && store->epoch == 1 ? write_meta(store, "trusted_weights", "1", err) : rc;
     rc = rc == DL_OK ? limit_window(store, err) : rc;
     if (rc == DL_OK) {
         rc = keep_schedule(store, err);

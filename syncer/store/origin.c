@@ -9,8 +9,7 @@ _Static_assert(SY_RETENTION_ROLLBACKS_MAX == 32, "the query below exports the ro
 static const char export_sql[] =
     "SELECT json_object("
     " 'meta', json((SELECT json_group_object(key, value) FROM (SELECT key, value FROM meta"
-    "  WHERE key IN ('warmup_steps', 'step_tokens', 'rolled_back', 'allows_different_data', 'abandoned_code',"
-    "  'trusted_weights', 'finished_checkpoint')"
+    "  WHERE key IN ('warmup_steps', 'step_tokens', 'rolled_back', 'abandoned_code', 'finished_checkpoint')"
     "  UNION SELECT kind, '1' FROM events WHERE kind = 'rolled_back'))),"
     " 'epochs', json((SELECT json_group_array(json_array(epoch, opened_ns))"
     "  FROM (SELECT * FROM epochs ORDER BY epoch DESC LIMIT 256))),"
@@ -26,7 +25,6 @@ static const char import_sql[] =
     "DELETE FROM epochs;"
     "INSERT INTO rollbacks SELECT json_extract(value, '$[0]'), json_extract(value, '$[1]'),"
     " json_extract(value, '$[2]') FROM json_each(?1, '$.rollbacks');"
-    "DELETE FROM meta WHERE key IN ('allows_different_data', 'trusted_weights') AND ?1 IS NOT NULL;"
     "INSERT INTO epochs SELECT " ITEM(0) ", " ITEM(
         1) ", 0 FROM json_each(?1, '$.epochs');"
            "INSERT INTO data SELECT " ITEM(0) ", " ITEM(1) ", " ITEM(2) ", " ITEM(

@@ -394,6 +394,25 @@ enum dl_rc sy_store_read(struct sy_store *store, struct sy_chain_target *target,
     return sy_chain_read(&(struct sy_chain_source){.db = store->db, .dir = store->dir, .ops = store->ops}, target, err);
 }
 
+/* Commits `target`, the content of the version `source`, as the successor of `newest`, which it then describes. */
+static enum dl_rc commit_again(struct sy_store *store, const struct sy_chain_target *target,
+                               struct sy_store_version source, struct sy_store_version *newest, struct dl_err *err)
+{
+    struct sy_store_commit again = {.fragment = target->fragment,
+                                    .version = newest->version + 1,
+                                    .round = source.round,
+                                    .parameters = target->parameters,
+                                    .parameters_bytes = target->parameters_bytes,
+                                    .state = target->state,
+                                    .state_bytes = target->state_bytes,
+                                    .totals = store->totals,
+                                    .recovered = true};
+    enum dl_rc rc = commit_locked(store, &again, 1, err);
+    sy_store_remove_dropped(store);
+    *newest = (struct sy_store_version){.version = again.version, .round = source.round, .hash = source.hash};
+    return rc;
+}
+
 /* Loads the last intact version before a damaged one, and commits it again under a new number. Older ones than the
  * first gap are only kept for checkpoints, and going back that far is the user's decision. */
 static enum dl_rc load_older(struct sy_store *store, struct sy_chain_target *target, struct sy_store_version *newest,
@@ -408,19 +427,7 @@ static enum dl_rc load_older(struct sy_store *store, struct sy_chain_target *tar
         if (sy_store_read(store, target, &fault) != DL_OK) {
             continue;
         }
-        struct sy_store_commit again = {.fragment = target->fragment,
-                                        .version = newest->version + 1,
-                                        .round = older.round,
-                                        .parameters = target->parameters,
-                                        .parameters_bytes = target->parameters_bytes,
-                                        .state = target->state,
-                                        .state_bytes = target->state_bytes,
-                                        .totals = store->totals,
-                                        .recovered = true};
-        enum dl_rc rc = commit_locked(store, &again, 1, err);
-        sy_store_remove_dropped(store);
-        *newest = (struct sy_store_version){.version = again.version, .round = older.round, .hash = older.hash};
-        return rc;
+        return commit_again(store, target, older, newest, err);
     }
     return dl_err_wrap(err,
                        "no good copy of fragment %" PRIu32 " is left (restore %s from a copy, or start anew with an "
@@ -439,6 +446,8 @@ static enum dl_rc load_locked(struct sy_store *store, struct sy_chain_target *ta
     if (rc == DL_ECORRUPT) {
         snprintf(damage, DL_ERR_TEXT_MAX, "%s", err->text);
         rc = load_older(store, target, &newest, err);
+    } else if (rc == DL_OK && target->was_compacted) { /* The next deltas need a whole file with that momentum. */
+        rc = commit_again(store, target, newest, &newest, err);
     }
     if (rc == DL_OK) {
         *out = newest;

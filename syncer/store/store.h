@@ -210,7 +210,7 @@ struct sy_store_commit {
     struct sy_store_totals totals;
     const struct sy_store_member *members; /* Learner processes whose counters changed since the last commit. */
     uint32_t member_count;
-    /* The content is an older version's, under a new number: a file was damaged, or the job was rolled back. */
+    /* The content is an older version's, under a new number: after damage, a rollback or a conversion. */
     bool recovered;
 };
 

@@ -34,8 +34,7 @@ class Spread(ctypes.Structure):
 class Round(ctypes.Structure):
     """struct sy_momentum_round"""
     _fields_ = [("merges", ctypes.c_uint64), *((name, ctypes.c_double) for name in (
-        "learners", "orthogonal", "capable", "restraint", "step_scale", "steps", "elapsed_steps", "progress")),
-        ("is_faithful", ctypes.c_bool)]
+        "orthogonal", "capable", "restraint", "steps", "elapsed_steps", "progress"))]
 
 
 @functools.cache
@@ -61,7 +60,7 @@ def schedule(changes: str = "") -> ctypes.CDLL:
         subprocess.run(["gcc", "-shared", "-fPIC", "-I.", "-o", built.name, "-xc", "-", "-lm"], input=source, text=True,
                        cwd=ROOT, check=True)
         loaded = ctypes.CDLL(built.name)
-    loaded.sy_momentum_schedule_measured.restype = loaded.sy_momentum_fit.restype = Momentum
+    loaded.sy_momentum_schedule.restype = loaded.sy_momentum_fit.restype = Momentum
     loaded.sy_momentum_is_pretraining.restype = ctypes.c_bool
     return loaded
 
@@ -118,7 +117,7 @@ def spread(pushes: np.ndarray, weights: list[float], of_sums: list[float] | None
 
 
 def momentum(measured_spread: Spread, is_matrix: bool, changes: str = "", **facts: float) -> Momentum:
-    scheduled = schedule(changes).sy_momentum_schedule_measured(ctypes.byref(Round(capable=1, **facts)))
+    scheduled = schedule(changes).sy_momentum_schedule(ctypes.byref(Round(capable=1, **facts)))
     return schedule(changes).sy_momentum_fit(scheduled, measured_spread, is_matrix)
 
 

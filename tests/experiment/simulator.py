@@ -22,7 +22,7 @@ from simulator_tasks import CACHE, TASKS
 @dataclasses.dataclass
 class Run:
     task: str = "text"
-    # Or 5 (that merge rule), dp, plain (outerOptimizer.type: sgd), nesterov, or mean (SparseLoCo: no momentum).
+    # Or dp, plain (outerOptimizer.type: sgd), nesterov, or mean (SparseLoCo: no momentum).
     rule: str = "default"
     stage: str = "auto"  # As training.stage.
     changes: str = ""  # Other constants for the default step, as in FADE_SHARE:1e-9,RAMP_MERGES:1.
@@ -161,7 +161,7 @@ class Merged:
         wanted = (orthogonalized(delta, base=base) if is_orthogonal else delta) + run.remember * self.unpushed
         pushes = torch.stack([compressed(run, push) for push in wanted])
         self.unpushed = wanted - pushes if run.keep < 1 or not is_orthogonal else 0
-        is_measured = run.rule in ("default", "5")
+        is_measured = run.rule == "default"
         self.unsent = self.unsent + (self.measured(pushes, step) if is_measured else self.other(pushes))
         move = compressed(run, self.unsent)
         self.unsent -= move
@@ -193,7 +193,6 @@ class Merged:
             steps=interval,
             elapsed_steps=step,
             progress=step / (run.budget or run.steps),
-            is_faithful=run.rule == "default",
         )
         if self.is_matrix:
             self.job.measure(self.name, self.version, pushes, step, max(step - self.measured_step, interval))

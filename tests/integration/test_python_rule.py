@@ -2,18 +2,14 @@
 """The Python package's part of the default merge rule: the iteration on a device, experts, and the step scale."""
 import os
 import pathlib
-import sqlite3
 import types
 from unittest import mock
 
 from lib.ensemble import check, main
-from lib.merge_rule import use_rule_3
-from lib.warm import WarmJob
 
 # isort: split
 import torch
 
-import diloco
 from diloco import library, parameters, shards
 from diloco._exchange import orthogonal
 from diloco._optim.adapter import SILENT_STEPS_MAX, Adapter
@@ -151,34 +147,8 @@ def test_a_joiners_fresh_optimizer_is_ramped(_build):
     check(min(lengths(torch.optim.SGD([weight], lr=1))) > 4, "SGD was ramped")
 
 
-def test_a_long_job_scales_the_steps_and_raises_the_gain(build):
-    def train(passes_optimizer):
-        model = torch.nn.Linear(8, 8)
-        optimizer = torch.optim.SGD(model.parameters(), lr=0.01)
-        learner = diloco.Learner(model, optimizer=optimizer if passes_optimizer else None)
-        while learner.info.updates_total < 20:
-            before, model.bias.grad = model.bias[0].item(), torch.ones(8)
-            model.weight.grad = torch.randn(8, 8)
-            optimizer.step()
-            moved = before - model.bias[0].item()
-            learner.step(1)
-        return moved
-
-    gains = []
-    for passes_optimizer, expected in ((True, 0.004), (False, 0.01)):
-        with WarmJob(build, learners=1) as job:
-            use_rule_3(job)
-            job.start_syncers()
-            job.fork_learner("learner", 0, lambda passes=passes_optimizer: train(passes))
-            moved = job.result("learner.0")
-            check(abs(moved / expected - 1) < 0.05, f"a step moved the bias by {moved}")
-            with sqlite3.connect(job.folder / "state-0" / "tape.db") as tape:
-                gains += tape.execute("SELECT gain FROM commits WHERE version = 18").fetchone()
-    check(1.25 <= gains[1] <= 1.65 and 1.25 <= 0.4 * gains[0] <= 1.65, f"gains with and without scaled steps: {gains}")
-
-
 if __name__ == "__main__":
-    main([test_a_long_job_scales_the_steps_and_raises_the_gain, test_batches_of_any_size_agree_with_the_library,
+    main([test_batches_of_any_size_agree_with_the_library,
           test_tensor_operations_agree_with_the_library,
           test_fused_experts_are_found_and_divided, test_only_the_step_itself_sees_the_scaled_rate,
           test_a_joiners_fresh_optimizer_is_ramped])

@@ -16,7 +16,6 @@ sys.path.insert(0, str(pathlib.Path(__file__).parent))
 from lib.client import content_hash, hash64  # noqa: E402
 from lib.durable import FILE_BLOCK_BYTES, note_figures  # noqa: E402
 from lib.ensemble import TEXT, Ensemble, check, main, manifest, stretched  # noqa: E402
-from lib.merge_rule import use_rule_3
 from lib.relay import Relay  # noqa: E402
 
 STEP_TOKENS = 4 * 32
@@ -381,28 +380,19 @@ def check_two_bits(build, rule, more_than):
         check(replay(e, "--verify-only")["replayMismatches"] == 0, "the kept pushes give other versions")
 
 
-def test_the_default_rule_with_a_small_model(build, is_rule_3=False):
+def test_the_default_rule_with_a_small_model(build):
     """The syncer chooses fewer fragments, and finds them again after a restart."""
     spec = job()
     del spec["spec"]["sync"]["fragments"]
     with Ensemble(build, spec) as e:
-        if is_rule_3:
-            use_rule_3(e)
         record(e, 2, ["kill", "restart"], every_rounds=10, rounds=60, seed=2)
         result = replay(e)
         made = rows(e, "select count(*) from commits where round > 0")[0][0]
         check(result["replayMismatches"] == 0 and result["replayedRounds"] == made, f"{result}, {made} rounds")
         check(rows(e, "select kind, fragments < 24 from layout") == [(3, 1)], "tensors are split")
-        scales = rows(e, "select distinct a from entries where kind = 'scale'")
-        check(scales == ([(40,)] if is_rule_3 else []), f"the steps were scaled to {scales} percent")
-        form = "orthogonal" if is_rule_3 else "orthogonal faithful"
-        check(rows(e, f"select 1 from entries where text like 'int_ {form}'"), "no push was orthogonalized")
+        check(rows(e, "select 1 from entries where text like 'int_ orthogonal faithful'"), "no push was orthogonalized")
         gain, raw = rows(e, "select max(gain), max(raw) from commits")[0]
-        check(gain > 3 and raw == 0 if is_rule_3 else gain == 1 and raw == 1, f"gain {gain}, raw share {raw}")
-
-
-def test_a_stored_job_keeps_rule_3_and_its_step_scale(build):
-    test_the_default_rule_with_a_small_model(build, is_rule_3=True)
+        check(gain == 1 and raw == 1, f"gain {gain}, raw share {raw}")
 
 
 def test_shards_share_one_stage(build):
@@ -442,5 +432,4 @@ def test_work_in_the_background(build):
 if __name__ == "__main__":
     main([test_faulty_run_replays_to_the_bit, test_two_shards_rebase_and_bf16, test_forms_that_wait,
           test_two_bits_both_ways, test_from_a_checkpoint, test_what_cannot_be_executed_says_why,
-          test_work_in_the_background, test_the_default_rule_with_a_small_model, test_shards_share_one_stage,
-          test_a_stored_job_keeps_rule_3_and_its_step_scale])
+          test_work_in_the_background, test_the_default_rule_with_a_small_model, test_shards_share_one_stage])

@@ -52,13 +52,19 @@ def unchanged(folder, pattern="**/*"):
 
 def table_queries(folder):
     """Return queries for all tables and views, except what a starting syncer writes: its epoch, the admissions that it
-    reserves, freed leases, and the evidence about checkpoints."""
+    reserves, freed leases, the evidence about checkpoints, and the versions with a converted momentum."""
     tables = query(folder, "SELECT t.name, group_concat(c.name) FROM sqlite_master t, pragma_table_info(t.name) c"
                            " WHERE t.name NOT IN ('meta', 'epochs', 'specs', 'coverage', 'returned')"
                            " AND (t.name, c.name) NOT IN (VALUES ('leases', 'state'), ('totals', 'next_admission'))"
                            " GROUP BY 1")
-    return [f"SELECT {columns} FROM {name}" + " WHERE name NOT LIKE 'evidence.%'" * (name == "counters")
-            for name, columns in tables]
+    only = {"counters": " WHERE name NOT LIKE 'evidence.%'", "commits": " WHERE NOT recovered"}
+    return [f"SELECT {columns} FROM {name}{only.get(name, '')}" for name, columns in tables]
+
+
+def converted(folder):
+    """Return the hash and the file's content of each version that repeats its predecessor."""
+    rows = query(folder, "SELECT fragment, version, hash, file FROM commits WHERE recovered ORDER BY 1, 2")
+    return [(*row, (folder / file).read_bytes()[128:]) for *row, file in rows]  # The header has the epoch.
 
 
 def changed_manifest(run, name="stored", **spec):
@@ -140,13 +146,19 @@ def test_reading_gives_the_old_answers_and_changes_nothing(build):
         check(names[0] == "kept" and [one["name"] for one in history["checkpoints"]] == names, history["checkpoints"])
 
 
+def rule_of(spec):
+    return json.loads(spec)["metadata"].get("annotations", {}).get("diloco.dev/merge-rule")
+
+
+def without_rule(spec):
+    return re.sub(r',"annotations":{"diloco.dev/merge-rule":"\d"}', "", spec)
+
+
 def resume(build, run, *more, was_killed=False):
     job, before = load(run / "job.json"), [commits(state(run, shard)) for shard in range(SHARDS)]
     (tokens, ended), = query(state(run), "SELECT tokens, (SELECT max(wall_ns) / 1e9 FROM commits) FROM totals")
     (first_loss,), = query(state(run), "SELECT loss FROM evaluations WHERE which = 'last'")
     losses = stored_losses(run)
-    trusted_weights = "SELECT * FROM meta WHERE key = 'trusted_weights'"
-    trusted = query(state(run), trusted_weights)
     budget = job["spec"]["training"]["tokenBudget"] = tokens + 24000  # So that the loss falls by more than its noise.
     call(f"{build}/bin/diloco", "run", "--no-tty", "--resume", run,
          changed_manifest(run, training={"tokenBudget": budget}), *more,
@@ -154,8 +166,8 @@ def resume(build, run, *more, was_killed=False):
     check_kept(job, load(run / "job.json"))
     for shard in range(SHARDS):
         check(schema(state(run, shard)) == CURRENT and before[shard] < commits(state(run, shard)), "lost commits")
-    for shard in range(SHARDS):
-        check(query(state(run, shard), trusted_weights) == trusted, "other weights")
+        (taped,), = query(state(run, shard), "SELECT spec FROM specs ORDER BY epoch DESC LIMIT 1")
+        check(rule_of(taped) == ("7" if rule_of(json.dumps(job)) else "2"), f"it goes on under rule {rule_of(taped)}")
     check(not query(state(run), "SELECT * FROM coverage_faults"), "data was lost or counted twice")
     check(query(state(run), "SELECT * FROM trace") == query(state(run), "SELECT * FROM entries"), "the view trace")
     check(query(state(run), "SELECT min(traced = recorded) FROM incarnations") == [(1,)], "the column traced")
@@ -204,11 +216,12 @@ def test_a_syncer_started_by_hand_keeps_settings_and_tokens(build):
                               "--log-level", "error"]):
                     wait(lambda run=run, before=before: before < commits(state(run)), 30, "a merge with the old token")
         after = query(state(run), "SELECT spec FROM specs")
-        check_kept(json.loads(specs[-1][0]), json.loads(after[-1][0]))
+        check_kept(json.loads(without_rule(specs[-1][0])), json.loads(after[-1][0]))
         if old == 3:
             check(json.loads(after[-1][0])["spec"]["sync"]["warmup"]["waitShare"] == 1, "a later default was applied")
-        else:  # Pods with older images read this text, and reject unknown fields.
-            check(after == specs, f"the job's JSON changed; does a new field lack DL_FIELD_ADDED? {after}")
+        else:  # A change of this text would restart running pods. Only the tape names the rule.
+            check(without_rule(after[-1][0]) == without_rule(specs[-1][0]) and after[:len(specs)] == specs,
+                  f"the job's JSON changed; does a new field lack DL_FIELD_ADDED? {after}")
 
 
 def test_a_kill_at_any_write_of_a_migration(build):
@@ -217,6 +230,14 @@ def test_a_kill_at_any_write_of_a_migration(build):
         call("cc", "-D_GNU_SOURCE", "-shared", "-fPIC", "-o", shim, TESTS / "compat" / "kill_at_write.c")
         rows = {sql: query(state(run), sql) for sql in table_queries(state(run))}
         preload = {"LD_PRELOAD": str(shim), "ASAN_OPTIONS": "verify_asan_link_order=0"}
+        shutil.copytree(state(run), folder)
+        with syncer(build, run, folder):
+            expected = converted(folder)
+        has_float_momentum = rule_of(query(state(run), "SELECT spec FROM specs")[-1][0]) in ("3", "4")
+        check(bool(expected) == has_float_momentum, f"schema {old}: {len(expected)} versions were converted")
+        if expected:  # As at any commit, the oldest version leaves the window. A kill must not cost another one.
+            check(commits(state(run)) < commits(folder), f"schema {old}: lost commits")
+            rows |= {sql: query(folder, sql) for sql in rows if " FROM commits " in sql}
         for write in itertools.count(1):
             shutil.rmtree(folder, ignore_errors=True)
             shutil.copytree(state(run), folder)
@@ -227,6 +248,7 @@ def test_a_kill_at_any_write_of_a_migration(build):
                 check(address is not None, f"schema {old}, write {write}: no restart")
             check(schema(folder) == CURRENT and query(folder, "PRAGMA integrity_check") == [("ok",)], f"write {write}")
             check_kept(rows, {sql: query(folder, sql) for sql in rows})
+            check(converted(folder) == expected, f"schema {old}, write {write}: another momentum")
         check(write > 20, f"only {write - 1} kills were injected")
 
 

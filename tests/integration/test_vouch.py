@@ -52,10 +52,6 @@ def lose_state(home):
     wait(lambda: home.status()["warning"].startswith("failed over"), 90, "the takeover")
 
 
-def has_trusted_weights(home):
-    return bool(query(home.folder / "run/state/shard-0", "SELECT * FROM meta WHERE key = 'trusted_weights'"))
-
-
 def test_a_site_is_refused_until_the_owner_vouches(build):
     with mock.patch.dict(os.environ, DILOCO_TERMS="1,1"), Home(build, job(3, shards=2)) as home:
         home.listen(*PROGRAM)
@@ -71,7 +67,6 @@ def test_a_site_is_refused_until_the_owner_vouches(build):
         home.ask("invite", "run", "--site", "lab", "--renew")
         check_all_merged(home, 500)
         lose_state(home)
-        check(has_trusted_weights(home), "the failover has brought the limits of older jobs")
         check_all_merged(home, 500)
         listed = home.ask("invitations", "run")
         check(re.findall(r"(?m)^(\w+) .* vouched$", listed) == ["lab"], listed)
@@ -79,7 +74,7 @@ def test_a_site_is_refused_until_the_owner_vouches(build):
         check("no active invitation" in home.ask("vouch", "run", "lab", code=INVALID), "a revoked site")
 
 
-def test_own_learners_are_merged_except_in_a_stored_job(build):
+def test_own_learners_are_merged_also_in_a_stored_job(build):
     with mock.patch.dict(os.environ, DILOCO_TERMS="1"), Home(build, job(4)) as home:
         home.listen(*PROGRAM, "oppose=3")
         wait(lambda: MERGING in home.read("run.out"), 60, "the warning on the terminal")
@@ -87,17 +82,10 @@ def test_own_learners_are_merged_except_in_a_stored_job(build):
         check(refusals(home) == [0], refusals(home))
         stop(home)
         # Schema 11 has the same tables.
-        query(home.folder / "run/state/shard-0",
-              "DELETE FROM meta WHERE key IN ('allows_different_data', 'trusted_weights')")
         query(home.folder / "run/state/shard-0", "UPDATE meta SET value = 11 WHERE key = 'schema'")
         home.run("--resume", "run", "--listen", "127.0.0.1:0", *PROGRAM, "oppose=3")
-        await_warning(home, "pushes of learner 3 are refused")
-        home.await_merge(0)
-        lose_state(home)
-        check(not has_trusted_weights(home), "the failover has lifted the limits of an older job")
-        before = refusals(home)
-        wait(lambda: refusals(home) > before, 60, "refusals after the failover")
-        check("began before version 0.4.0" in home.ask("vouch", "run", "lab", code=INVALID), "the reason")
+        check_all_merged(home, 3)
+        check(refusals(home) == [0], refusals(home))
 
 
 def test_an_open_job_takes_no_vouch(build):
@@ -108,5 +96,5 @@ def test_an_open_job_takes_no_vouch(build):
 
 
 if __name__ == "__main__":
-    main([test_a_site_is_refused_until_the_owner_vouches, test_own_learners_are_merged_except_in_a_stored_job,
+    main([test_a_site_is_refused_until_the_owner_vouches, test_own_learners_are_merged_also_in_a_stored_job,
           test_an_open_job_takes_no_vouch])

@@ -24,7 +24,7 @@ MAY = {
     "syncer/core": ("common", "syncer/merge"),
     "syncer/merge": ("common",),
     "syncer/history": ("common",),
-    "syncer/store": ("common", "syncer/core", "syncer/merge/stream.h"),
+    "syncer/store": ("common", "syncer/core", "syncer/merge/state.h", "syncer/merge/stream.h"),
     "syncer/versions": ("common", "syncer/core", "syncer/merge", "syncer/store"),
     "syncer/net": ("common",),
     "syncer/gateway": ("common", "syncer/net/listen.h"),

@@ -40,7 +40,7 @@ static struct job start(uint32_t count, uint32_t batch)
     rig->spec->sync.quorum = (struct dl_count_or_percent){.value = 100, .is_percent = true};
     rig->spec->learners.replicas = count;
     rig->spec->sync.rule = DL_RULE_DEFAULT;
-    const struct sy_core_config config = {.spec = rig->spec, .epoch = 7, .allows_different_data = true};
+    const struct sy_core_config config = {.spec = rig->spec, .epoch = 7};
     CU_ASSERT_EQUAL_FATAL(sy_core_new(&config, &rig->core, &err), DL_OK);
     rig_seed(rig, count);
     return (struct job){.rig = rig, .count = count, .batch = batch, .member = {0, 1, 2, 3}};
@@ -154,7 +154,7 @@ static void restart_syncer(struct job *job, bool is_rollback)
     struct sy_core *old = rig->core;
     struct sy_core_totals totals;
     struct sy_core_incarnation process;
-    const struct sy_core_config config = {.spec = rig->spec, .epoch = 8, .allows_different_data = true};
+    const struct sy_core_config config = {.spec = rig->spec, .epoch = 8};
     uint64_t versions[FRAGMENTS];
     for (uint32_t p = 0; p < FRAGMENTS; p++) {
         versions[p] = rig_version(rig, p);

@@ -5,7 +5,7 @@
 enum { LEARNERS = 5, MINORITY = 4, ROUNDS = 40 };
 enum standing { OWN, INVITED, VOUCHED };
 
-static struct rig *start(bool is_new, enum dl_trust trust, enum standing standing)
+static struct rig *start(enum dl_trust trust, enum standing standing)
 {
     struct dl_err err;
     struct rig *rig = rig_spec();
@@ -14,7 +14,7 @@ static struct rig *start(bool is_new, enum dl_trust trust, enum standing standin
     rig->spec->learners.replicas = rig->spec->learners.max = LEARNERS;
     rig->spec->sync.fragments = 1;
     rig->spec->sync.trust = trust;
-    const struct sy_core_config config = {.spec = rig->spec, .epoch = 7, .allows_different_data = is_new};
+    const struct sy_core_config config = {.spec = rig->spec, .epoch = 7};
     CU_ASSERT_EQUAL_FATAL(sy_core_new(&config, &rig->core, &err), DL_OK);
     sy_core_set_remote(rig->core, MINORITY, standing != OWN);
     sy_core_set_vouched(rig->core, MINORITY, standing == VOUCHED);
@@ -53,13 +53,13 @@ static uint32_t train(struct rig *rig, uint32_t rounds, double times)
 
 static void test_direction_refuses_only_those_who_are_checked(void)
 {
-    static const bool exempt_in_new_jobs[][3] = {[DL_TRUST_KNOWN] = {true, false, true},
-                                                 [DL_TRUST_OPEN] = {false, false, false},
-                                                 [DL_TRUST_FULL] = {true, true, true}};
-    for (unsigned i = 0; i < 2 * 3 * 3; i++) {
+    static const bool exempt[][3] = {[DL_TRUST_KNOWN] = {true, false, true},
+                                     [DL_TRUST_OPEN] = {false, false, false},
+                                     [DL_TRUST_FULL] = {true, true, true}};
+    for (unsigned i = 0; i < 3 * 3; i++) {
         unsigned trust = i / 3 % 3, standing = i % 3;
-        bool is_new = i < 3 * 3, is_exempt = is_new && exempt_in_new_jobs[trust][standing];
-        struct rig *rig = start(is_new, trust, standing);
+        bool is_exempt = exempt[trust][standing];
+        struct rig *rig = start(trust, standing);
         CU_ASSERT_EQUAL(train(rig, ROUNDS, -1) == ROUNDS, is_exempt);
         CU_ASSERT_EQUAL(train(rig, ROUNDS, -1), is_exempt ? ROUNDS : 0);
         CU_ASSERT_EQUAL(sy_core_dissent(rig->core, MINORITY), is_exempt ? SY_DISSENT_MERGED : SY_DISSENT_REFUSED);
@@ -73,7 +73,7 @@ static void test_direction_refuses_only_those_who_are_checked(void)
 
 static void test_a_vouch_acts_at_once_and_the_warning_ends_with_the_dissent(void)
 {
-    struct rig *rig = start(true, DL_TRUST_KNOWN, INVITED);
+    struct rig *rig = start(DL_TRUST_KNOWN, INVITED);
     CU_ASSERT(train(rig, ROUNDS, -1) < 4);
     sy_core_set_vouched(rig->core, MINORITY, true);
     uint64_t refused = rig_view(rig).verdicts[DL_VERDICT_DIRECTION];

@@ -20,7 +20,7 @@ struct outcome {
     char warning[DL_WIRE_TEXT_MAX];
 };
 
-static struct rig *start(enum dl_merge_rule rule, bool is_stored, enum dl_trust trust, enum standing standing)
+static struct rig *start(enum dl_merge_rule rule, enum dl_trust trust, enum standing standing)
 {
     struct dl_err err;
     struct rig *rig = rig_spec();
@@ -32,8 +32,7 @@ static struct rig *start(enum dl_merge_rule rule, bool is_stored, enum dl_trust 
     rig->spec->sync.interval = 2;
     rig->spec->sync.rule = rule;
     rig->spec->sync.trust = trust;
-    const struct sy_core_config config = {
-        .spec = rig->spec, .epoch = 7, .allows_different_data = true, .limits_all_weights = is_stored};
+    const struct sy_core_config config = {.spec = rig->spec, .epoch = 7};
     CU_ASSERT_EQUAL_FATAL(sy_core_new(&config, &rig->core, &err), DL_OK);
     sy_core_set_remote(rig->core, STRONG, standing != OWN);
     sy_core_set_vouched(rig->core, STRONG, standing == VOUCHED);
@@ -90,26 +89,20 @@ static struct outcome train(struct rig *rig, struct strength strong)
 static void test_trusted_learners_count_by_their_work(void)
 {
     static const struct strength strengths[] = {{1, 1, 1}, {4, 1, 3}, {1, 8, 1.2}, {1, 64, 1.2}, {8, 32, 4}};
-    static const struct {
-        enum dl_merge_rule rule;
-        bool is_stored;
-    } jobs[] = {{DL_RULE_DEFAULT, false},
-                {DL_RULE_IDLE_EXPERTS, false},
-                {DL_RULE_FAITHFUL, true},
-                {DL_RULE_IDLE_EXPERTS, true}};
+    static const enum dl_merge_rule jobs[] = {DL_RULE_DEFAULT, DL_RULE_IDLE_EXPERTS};
     for (size_t i = 0; i < DL_COUNT_OF(strengths) * DL_COUNT_OF(jobs) * 3 * 3; i++) {
         const struct strength strong = strengths[i / 9 / DL_COUNT_OF(jobs)];
         size_t job = i / 9 % DL_COUNT_OF(jobs);
         enum dl_trust trust = (enum dl_trust)(i / 3 % 3);
         enum standing standing = (enum standing)(i % 3);
         bool is_trusted = trust == DL_TRUST_FULL || (trust == DL_TRUST_KNOWN && standing != INVITED);
-        struct rig *rig = start(jobs[job].rule, jobs[job].is_stored, trust, standing);
+        struct rig *rig = start(jobs[job], trust, standing);
         const struct outcome outcome = train(rig, strong);
         double weight = (double)strong.speed * strong.batch * strong.batch;
-        if (is_trusted && !jobs[job].is_stored) {
+        if (is_trusted) {
             CU_ASSERT_DOUBLE_EQUAL(outcome.weight_share, weight / (weight + 3), 0.01);
             CU_ASSERT(outcome.kept_length == 1 && outcome.logged == 0 && outcome.warning[0] == 0);
-        } else if (trust != DL_TRUST_FULL) {
+        } else {
             weight = fmin(weight, trust == DL_TRUST_OPEN ? 1 : 1.5);
             CU_ASSERT_DOUBLE_EQUAL(outcome.weight_share, weight / (weight + 3), 0.01);
             CU_ASSERT_EQUAL(outcome.logged, strong.speed * strong.batch > 1);
@@ -123,7 +116,7 @@ static void test_trusted_learners_count_by_their_work(void)
 /* A rate that is ten times too high gives pushes that are too short to be rejected. */
 static void test_a_faulty_strong_learner_gets_the_usual_limits(void)
 {
-    struct rig *rig = start(DL_RULE_DEFAULT, false, DL_TRUST_KNOWN, OWN);
+    struct rig *rig = start(DL_RULE_DEFAULT, DL_TRUST_KNOWN, OWN);
     const struct outcome outcome = train(rig, (struct strength){1, 8, 10});
     CU_ASSERT(outcome.weight_share < 0.34 && 10 * outcome.kept_length <= 1.5);
     rig_free(rig);
@@ -138,17 +131,14 @@ static void test_each_remedy_helps(void)
         struct strength before, after;
         const char *remedy;
     } rows[] = {{DL_RULE_DEFAULT, DL_TRUST_KNOWN, INVITED, {4, 2, 3}, {4, 2, 3}, "diloco vouch"},
-                {DL_RULE_FAITHFUL, DL_TRUST_KNOWN, OWN, {4, 1, 3}, {4, 1, 3}, "sync.trust to full"},
-                {DL_RULE_FAITHFUL, DL_TRUST_KNOWN, OWN, {1, 8, 1}, {1, 1, 1}, "more alike"},
                 {DL_RULE_DEFAULT, DL_TRUST_OPEN, OWN, {1, 8, 1}, {1, 1, 1}, "more alike"},
                 {DL_RULE_DEFAULT, DL_TRUST_KNOWN, OWN, {1, 8, 10}, {1, 8, 1}, "learning rate"},
                 {DL_RULE_DEFAULT, DL_TRUST_KNOWN, INVITED, {1, 1, 10}, {1, 1, 1}, "learning rate"}};
     for (size_t i = 0; i < DL_COUNT_OF(rows); i++) {
-        struct rig *rig = start(rows[i].rule, false, rows[i].trust, rows[i].standing);
+        struct rig *rig = start(rows[i].rule, rows[i].trust, rows[i].standing);
         const struct outcome before = train(rig, rows[i].before);
         CU_ASSERT(before.logged == 1 && strstr(before.warning, rows[i].remedy) != NULL);
         sy_core_set_vouched(rig->core, STRONG, strstr(before.warning, "vouch") != NULL);
-        rig->spec->sync.trust = strstr(before.warning, "to full") != NULL ? DL_TRUST_FULL : rows[i].trust;
         const struct outcome after = train(rig, rows[i].after);
         CU_ASSERT(after.logged == 0 && after.warning[0] == 0 && after.kept_length == 1);
         rig_free(rig);

@@ -124,10 +124,6 @@ static void test_the_stage_is_decided_once(void)
     CU_ASSERT_EQUAL(stage_after(rig_spec(), whole, slow, 10100, fast), DL_STAGE_FINE_TUNING);
     CU_ASSERT_EQUAL(stage_after(rig_spec(), adapters, zero, 8, fast), DL_STAGE_FINE_TUNING);
     CU_ASSERT_EQUAL(stage_after(rig_spec(), whole, zero, 8, fast), DL_STAGE_PRETRAINING); /* Its "down" is zero. */
-
-    struct rig *old = rig_spec();
-    old->spec->sync.rule = DL_RULE_COMPACT;
-    CU_ASSERT_EQUAL(stage_after(old, whole, trained, 240, trained_fast), DL_STAGE_PRETRAINING);
 }
 
 /* Each pair appears twice in a model, and one of its tensors begins at zero. */

@@ -1,4 +1,5 @@
 /* Tests that a job which stops merging warns, recovers, and does not succeed (syncer/core/stall.h). */
+#include "common/spec/rule.h"
 #include "common/tensor/layout.h"
 #include "syncer/core/momentum.h"
 #include "syncer/server/status.h"
@@ -257,7 +258,8 @@ static int first_round_after_outage(uint64_t steps, int seconds, bool is_plain)
     CU_ASSERT_EQUAL_FATAL(dl_layout_new(&matrix, 1, 1, DL_LAYOUT_TENSOR, &layout, NULL), DL_OK);
     struct rig *rig = rig_spec();
     rig->spec->sync.fragments = 1;
-    rig->spec->sync.rule = DL_RULE_ORTHOGONAL;
+    rig->spec->sync.rule = DL_RULE_DEFAULT;
+    rig->spec->training.stage = DL_STAGE_PRETRAINING;
     rig_seed(rig_start(rig), 1);
     train(rig, 400, 1);
     restart(rig);

@@ -519,7 +519,8 @@ static void test_estimate(void)
     CU_ASSERT(estimate.total_bytes_least > 4 * estimate.learner_bytes_least);
     CU_ASSERT_DOUBLE_EQUAL((double)estimate.down_bytes * 20 / (double)estimate.parameters, 4, 0.04);
     struct dl_spec streaming = spec;
-    streaming.sync.rule = DL_RULE_ORTHOGONAL;
+    streaming.sync.rule = DL_RULE_TRUSTING;
+    streaming.training.stage = DL_STAGE_PRETRAINING;
     streaming.sync.outer.learning_rate = 1;
     streaming.sync.tuned.compression = streaming.sync.tuned.broadcast_compression = true;
     op_estimate_make(&streaming, &estimate);

@@ -136,12 +136,12 @@ static void test_matrices_that_are_not_orthogonalized_keep_their_norm(void)
 {
     const struct sy_spread spread = {1.25, 4};
     struct sy_momentum_round round = fine_tuning;
-    struct sy_momentum step = sy_momentum_fit(sy_momentum_schedule_measured(&round), spread, true);
+    struct sy_momentum step = sy_momentum_fit(sy_momentum_schedule(&round), spread, true);
     CU_ASSERT_DOUBLE_EQUAL(step.boost, 0.25, 1e-9);
-    CU_ASSERT_DOUBLE_EQUAL(step.gain, 0.96 * 1.25, 1e-9);
+    CU_ASSERT_DOUBLE_EQUAL(step.gain, 1.25, 1e-9);
     CU_ASSERT_DOUBLE_EQUAL(step.decay, exp(-24.0 / 206), 1e-9);
     round.restraint = 1;
-    step = sy_momentum_fit(sy_momentum_schedule_measured(&round), spread, true);
+    step = sy_momentum_fit(sy_momentum_schedule(&round), spread, true);
     CU_ASSERT(step.gain == 0 && step.boost == 0.25);
     step = sy_momentum_fit((struct sy_momentum){0}, spread, true); /* The last round. */
     CU_ASSERT(step.gain == 0 && step.boost == 0 && step.decay == 0);
@@ -151,11 +151,11 @@ static void test_fine_tuning_gets_no_gain_for_noise(void)
 {
     const struct sy_spread unrelated = {2, 4}, alone = {1, 1}, cosine_of_a_fifth = {sqrt(2.5), 4};
     struct sy_momentum_round round = fine_tuning;
-    struct sy_momentum raw = sy_momentum_schedule_measured(&round);
+    struct sy_momentum raw = sy_momentum_schedule(&round);
     CU_ASSERT(sy_momentum_fit(raw, unrelated, true).gain == 0 && sy_momentum_fit(raw, alone, true).gain == 0);
-    CU_ASSERT_DOUBLE_EQUAL(sy_momentum_fit(raw, cosine_of_a_fifth, true).gain, 0.96 * sqrt(2.5) / 4, 1e-9);
+    CU_ASSERT_DOUBLE_EQUAL(sy_momentum_fit(raw, cosine_of_a_fifth, true).gain, sqrt(2.5) / 4, 1e-9);
     round.orthogonal = 1;
-    CU_ASSERT_DOUBLE_EQUAL(sy_momentum_fit(sy_momentum_schedule_measured(&round), unrelated, true).gain, 1.92, 1e-9);
+    CU_ASSERT_DOUBLE_EQUAL(sy_momentum_fit(sy_momentum_schedule(&round), unrelated, true).gain, 2, 1e-9);
 }
 
 static void test_the_slow_momentum_lags_by_at_most_100_steps_more(void)
@@ -163,28 +163,23 @@ static void test_the_slow_momentum_lags_by_at_most_100_steps_more(void)
     static const double elapsed[] = {0, 1000, 10000}, horizons[] = {100, 155, 425};
     for (size_t i = 0; i < DL_COUNT_OF(elapsed); i++) {
         const struct sy_momentum_round round = {.capable = 1, .steps = 4, .elapsed_steps = elapsed[i]};
-        struct sy_momentum step =
-            sy_momentum_fit(sy_momentum_schedule_measured(&round), (struct sy_spread){2, 4}, false);
+        struct sy_momentum step = sy_momentum_fit(sy_momentum_schedule(&round), (struct sy_spread){2, 4}, false);
         CU_ASSERT_DOUBLE_EQUAL(-4 / log(step.decay), horizons[i], 1e-6);
     }
 }
 
-/* Rule 5 lowers the gain to 0.9, and fades it over the last 40 % of any run. */
 static void test_a_long_run_keeps_its_gain_until_five_horizons_before_its_end(void)
 {
     static const struct {
-        bool is_faithful;
         double steps, of, gain;
-    } cases[] = {{true, 320, 400, 0.5},      {false, 320, 400, 0.65},      {true, 8000, 10000, 1},
-                 {false, 8000, 10000, 0.45}, {true, 1e6 - 1250, 1e6, 0.5}, {true, 8000, INFINITY, 1}};
+    } cases[] = {{320, 400, 0.5}, {8000, 10000, 1}, {1e6 - 1250, 1e6, 0.5}, {8000, INFINITY, 1}};
     for (size_t i = 0; i < DL_COUNT_OF(cases); i++) {
         const struct sy_momentum_round round = {.merges = 100,
                                                 .capable = 1,
                                                 .steps = 24,
                                                 .elapsed_steps = cases[i].steps,
-                                                .progress = cases[i].steps / cases[i].of,
-                                                .is_faithful = cases[i].is_faithful};
-        CU_ASSERT_DOUBLE_EQUAL(sy_momentum_schedule_measured(&round).gain, cases[i].gain, 1e-9);
+                                                .progress = cases[i].steps / cases[i].of};
+        CU_ASSERT_DOUBLE_EQUAL(sy_momentum_schedule(&round).gain, cases[i].gain, 1e-9);
     }
 }
 
@@ -195,12 +190,9 @@ static void test_long_intervals_get_up_to_twice_the_gain_in_long_runs(void)
     } cases[] = {{8, 1e6, 1},     {24, 1e6, 1},   {72, 0, 1},    {72, 1000, 1.25},
                  {72, 2000, 1.5}, {72, 1e6, 1.5}, {1e9, 1e12, 2}};
     for (size_t i = 0; i < DL_COUNT_OF(cases); i++) {
-        const struct sy_momentum_round round = {.merges = 100,
-                                                .capable = 1,
-                                                .steps = cases[i].interval,
-                                                .elapsed_steps = cases[i].steps,
-                                                .is_faithful = true};
-        CU_ASSERT_DOUBLE_EQUAL(sy_momentum_schedule_measured(&round).gain, cases[i].gain, 1e-6);
+        const struct sy_momentum_round round = {
+            .merges = 100, .capable = 1, .steps = cases[i].interval, .elapsed_steps = cases[i].steps};
+        CU_ASSERT_DOUBLE_EQUAL(sy_momentum_schedule(&round).gain, cases[i].gain, 1e-6);
     }
 }
 
@@ -248,11 +240,11 @@ static void test_many_learners_sync_more_often(void)
 {
     static const uint32_t learners[] = {0, 4, 8, 16, 32, 1000}, intervals[] = {24, 24, 16, 8, 4, 4};
     for (size_t i = 0; i < DL_COUNT_OF(learners); i++) {
-        struct dl_sync_spec sync = {.rule = DL_RULE_MEASURED, .interval = 24, .tuned.interval = true};
+        struct dl_sync_spec sync = {.rule = DL_RULE_DEFAULT, .interval = 24, .tuned.interval = true};
         CU_ASSERT_EQUAL(dl_sync_interval_for(&sync, learners[i]), intervals[i]);
-        sync.rule = DL_RULE_ORTHOGONAL;
+        sync.rule = DL_RULE_IDLE_EXPERTS;
         CU_ASSERT_EQUAL(dl_sync_interval_for(&sync, learners[i]), 24);
-        sync = (struct dl_sync_spec){.rule = DL_RULE_MEASURED, .interval = 24};
+        sync = (struct dl_sync_spec){.rule = DL_RULE_DEFAULT, .interval = 24};
         CU_ASSERT_EQUAL(dl_sync_interval_for(&sync, learners[i]), 24);
     }
 }

@@ -81,7 +81,7 @@ static void test_a_later_rule_is_refused(void)
     CU_ASSERT_PTR_NOT_NULL(strstr(err.text, "use the version that created the job"));
 }
 
-/* Older learners refuse a rule that they do not know, and a changed job file would restart the pods. */
+/* A changed job file would restart the pods. */
 static void test_only_the_tape_names_the_measured_rule(void)
 {
     for (enum dl_merge_rule rule = DL_RULE_ORTHOGONAL; rule <= DL_RULE_DEFAULT; rule++) {
@@ -94,7 +94,7 @@ static void test_only_the_tape_names_the_measured_rule(void)
         CU_ASSERT_EQUAL_FATAL(dl_spec_to_tape_json(spec, &taped, &err), DL_OK);
         CU_ASSERT_EQUAL_FATAL(dl_spec_parse_recorded(taped, strlen(taped), "tape", &stored, &err), DL_OK);
         CU_ASSERT_EQUAL(dl_rule_adopt(resumed, stored, &err), DL_OK);
-        CU_ASSERT(stored->sync.rule == rule && resumed->sync.rule == rule);
+        CU_ASSERT(dl_rule_of_tape(taped, &stored->sync) == rule && resumed->sync.rule == DL_RULE_DEFAULT);
         dl_spec_free(spec);
         dl_spec_free(resumed);
         dl_spec_free(stored);
@@ -179,29 +179,20 @@ static void test_a_push_is_applied_as_often_as_the_gains_say(void)
 
 static void test_the_schedule(void)
 {
-    const struct sy_momentum_round usual = {.merges = 100,
-                                            .learners = 4,
-                                            .orthogonal = 1,
-                                            .step_scale = 1,
-                                            .steps = 24,
-                                            .elapsed_steps = 2700,
-                                            .progress = 0.5};
+    const struct sy_momentum_round usual = {
+        .merges = 100, .orthogonal = 1, .capable = 1, .steps = 24, .elapsed_steps = 2700, .progress = 0.5};
     struct sy_momentum step = sy_momentum_schedule(&usual);
-    CU_ASSERT_DOUBLE_EQUAL(step.gain, 3.3, 1e-9);
-    CU_ASSERT_DOUBLE_EQUAL(step.boost, (sqrt(2) - 1) / 10, 1e-9);
+    CU_ASSERT_DOUBLE_EQUAL(step.gain, 1, 1e-9);
+    CU_ASSERT_DOUBLE_EQUAL(step.boost, 0.1, 1e-9);
     CU_ASSERT_DOUBLE_EQUAL(step.decay, exp(-24.0 / 106), 1e-9);
-    struct sy_momentum_round cases[] = {usual, usual, usual, usual, usual};
-    static const double gains[] = {0, 0, 3.3 / 12, 3.3 / 0.4, 6.6};
-    cases[0].orthogonal = 0; /* Older learners: momentum on their plain pushes would overshoot. */
+    struct sy_momentum_round cases[] = {usual, usual, usual};
+    static const double gains[] = {0, 0, 1.0 / 12};
+    cases[0].capable = 0; /* Momentum on plain pushes would overshoot. */
     cases[1].progress = 1.01;
     cases[2].merges = 1;
-    cases[3].step_scale = 0.4;
-    cases[4].learners = 1000;
     for (size_t i = 0; i < DL_COUNT_OF(cases); i++) {
         CU_ASSERT_DOUBLE_EQUAL(sy_momentum_schedule(&cases[i]).gain, gains[i], 1e-9);
     }
-    CU_ASSERT(sy_step_scale_percent(400) == 100 && sy_step_scale_percent(6400) == 50);
-    CU_ASSERT_EQUAL(sy_step_scale_percent(1e12), 40);
 }
 
 UNIT_MAIN("rule", {"nesterov gets a rate for its momentum", test_nesterov_gets_a_rate_for_its_momentum},

@@ -114,7 +114,8 @@ static void test_kept_versions_are_read_to_the_bit(void)
     for (uint64_t version = 1; version <= VERSIONS; version++) {
         struct model read = {0};
         struct dl_err err;
-        struct sy_chain_target target = {0, version, read.theta, read.momentum, sizeof read.theta, STATE_BYTES, 0};
+        struct sy_chain_target target = {0,           version, read.theta, read.momentum, sizeof read.theta,
+                                         STATE_BYTES, 0,       false};
         bool is_kept = version <= 3 || version >= 7;
         CU_ASSERT_EQUAL(sy_store_read(store, &target, &err), is_kept ? DL_OK : DL_ECORRUPT);
         CU_ASSERT(!is_kept || same_bytes(&read, &history[version], sizeof read));
@@ -160,6 +161,34 @@ static void test_damage_loses_as_little_as_it_can(void)
     }
 }
 
-UNIT_MAIN("store_chain", {"quantization errors do not add up", test_quantization_errors_do_not_add_up},
+/* The newest version is a whole file and three deltas. Only the first load converts and commits it. */
+static void test_a_float_momentum_is_rounded_once(void)
+{
+    const struct model *newest = &history[VERSIONS];
+    struct sy_store *store = write_history();
+    for (int start = 0; start < 2; start++) {
+        float theta[ELEMENTS], momentum[ELEMENTS];
+        alignas(uint64_t) uint8_t compact[2 * ELEMENTS + SY_OUTER_TRAILER_BYTES] = {0};
+        char damage[DL_ERR_TEXT_MAX];
+        struct sy_store_version loaded;
+        struct dl_err err;
+        CU_ASSERT_EQUAL_FATAL(
+            sy_store_load(store, 0, theta, sizeof theta, compact, sizeof compact, &loaded, damage, &err), DL_OK);
+        CU_ASSERT(loaded.version == VERSIONS + 1 && loaded.round == VERSIONS && damage[0] == 0);
+        CU_ASSERT(same_bytes(theta, newest->theta, sizeof theta));
+        CU_ASSERT(same_bytes(compact + sizeof compact - SY_OUTER_TRAILER_BYTES, newest->momentum + ELEMENTS,
+                             SY_OUTER_TRAILER_BYTES));
+        dl_codec_decode(DL_CODEC_BF16, compact, BLOCKS, momentum);
+        for (size_t i = 0; i < ELEMENTS; i++) {
+            CU_ASSERT_DOUBLE_EQUAL(momentum[i], newest->momentum[i], fabsf(newest->momentum[i]) / 256);
+        }
+        store = reopen(store);
+    }
+    sy_store_close(store);
+    remove_dir();
+}
+
+UNIT_MAIN("store_chain", {"a float momentum is rounded once", test_a_float_momentum_is_rounded_once},
+          {"quantization errors do not add up", test_quantization_errors_do_not_add_up},
           {"kept versions are read to the bit", test_kept_versions_are_read_to_the_bit},
           {"damage loses as little as it can", test_damage_loses_as_little_as_it_can})

@@ -317,7 +317,7 @@ static void test_other_formats(void)
         CU_ASSERT_EQUAL(fclose(file), 0);
         static float got[ELEMENTS];
         static uint8_t got_state[STATE_BYTES];
-        struct sy_chain_target target = {2, 7, got, got_state, sizeof got, sizeof got_state, 0};
+        struct sy_chain_target target = {2, 7, got, got_state, sizeof got, sizeof got_state, 0, false};
         CU_ASSERT_EQUAL(sy_store_file_read(&(struct sy_store_folder){dir, &sy_store_ops_real},
                                            &(struct sy_chain_link){7, DL_CODEC_NONE, "fragment-old.bin"}, &target,
                                            &err),

@@ -275,7 +275,7 @@ static void test_other_schemas(void)
  * or adds a table raises DL_TAPE_SCHEMA, and writes down here what belongs to it. */
 static void test_tables_belong_to_a_schema(void)
 {
-    static const int schema = 12;
+    static const int schema = 13;
     static const char tables[] = "9f5534dc0103b283";
     static const char query[] = "SELECT group_concat(sql, ';') FROM (SELECT sql FROM sqlite_master ORDER BY name)";
     struct dl_err err;

@@ -1,6 +1,7 @@
 /* Tests a site's sums: their arithmetic (syncer/merge/sum.h), and that the core merges all of one or none. */
 #include "common/hash/rng.h"
 #include "common/mem.h"
+#include "common/spec/rule.h"
 #include "common/tensor/codec.h"
 #include "syncer/merge/sample.h"
 #include "syncer/merge/sum.h"
@@ -290,6 +291,8 @@ static void test_the_last_rounds_take_no_sums(void)
 static void test_a_refused_push_takes_its_sum_but_not_the_others_work(void)
 {
     struct rig *rig = start(3);
+    sy_core_set_remote(rig->core, 2, true);
+    sy_core_set_remote(rig->core, 3, true);
     static struct sy_direction directions[2];
     for (uint32_t k = 0; k < SY_DIRECTION; k++) {
         directions[0].values[k] = (int8_t)(20 * noise());
@@ -317,7 +320,7 @@ static void test_only_trusted_jobs_with_the_default_rule_take_sums(void)
         struct rig *rig = rig_spec();
         rig->features = (DL_FEATURES | DL_FEATURES_OF_RELAY) & ~(variant == 1 ? DL_FEATURE_ADAPTIVE : 0);
         rig->spec->sync.trust = variant == 2 ? DL_TRUST_OPEN : DL_TRUST_KNOWN;
-        rig->spec->sync.rule = variant == 3 ? DL_RULE_MEASURED : DL_RULE_FAITHFUL;
+        rig->spec->sync.rule = variant == 3 ? DL_RULE_IDLE_EXPERTS : DL_RULE_DEFAULT;
         (void)rig_join(rig_start(rig), 500);
         CU_ASSERT_EQUAL((rig->welcome.features & DL_FEATURE_SUMS) != 0, variant == 0);
         rig_free(rig);

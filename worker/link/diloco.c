@@ -327,7 +327,7 @@ void wk_fill_info(struct diloco *d, struct diloco_info *into)
         .step_tokens = view.step_tokens,
         .run = view.run,
         .refused = view.refused,
-        .step_scale = view.step_scale / 100.0,
+        .step_scale = 1,
         .is_main = view.is_main,
         .settings_changes = view.settings_changes,
         .connected_shards = view.connected,

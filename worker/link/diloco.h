@@ -42,7 +42,7 @@ extern "C" {
 
 #define DILOCO_API __attribute__((visibility("default")))
 #define DILOCO_ERROR_TEXT_MAX 512
-#define DILOCO_VERSION "0.8.0"
+#define DILOCO_VERSION "0.9.0"
 
 struct diloco; /* Opaque. */
 
@@ -135,8 +135,7 @@ struct diloco_info {        /* After a step or a join. */
     uint32_t settings_changes; /* Grows when the job's owner has changed its settings: call diloco_setting again. */
     /* Tells this run from others of the same job name, and changes with a restore from a bucket. 0: unknown. */
     uint64_t run;
-    /* A long job of merge rule 3 asks for smaller inner steps, and makes up for them with its momentum. A trainer that
-     * multiplies its learning rate by this factor, at most 1, says so with diloco_scale_steps. Optional. */
+    /* Always 1. */
     double step_scale;
     /* 1 on one learner at a time, for logging and saving: the one that has been connected for longest. Its successor
      * learns of it with the next heartbeat. With a syncer too old to choose, it is learner 0. */
@@ -474,8 +473,7 @@ DILOCO_API int diloco_look(struct diloco *d, struct diloco_info *info, struct di
  * trainer whose device runs behind the host lets it catch up first, so that its work counts as part of the step. */
 DILOCO_API int diloco_will_wait(struct diloco *d, struct diloco_error *error);
 
-/* Says, after diloco_join, that the trainer multiplies its learning rate by `scale` from now on:
- * info.step_scale, or 1. */
+/* Has no effect, since info.step_scale is always 1. */
 DILOCO_API int diloco_scale_steps(struct diloco *d, double scale, struct diloco_error *error);
 
 /* After DILOCO_DONE or DILOCO_STOPPED: writes the job's final parameters into the tensors again. */

@@ -33,9 +33,6 @@ int diloco_scale_steps(struct diloco *d, double scale, struct diloco_error *erro
     if (d == NULL || d->phase == WK_PHASE_OPEN || !(scale >= 0.01 && scale <= 1)) {
         return wk_set_error(error, DILOCO_EINVAL, "scale steps: pass info.step_scale or 1, after diloco_join");
     }
-    pthread_mutex_lock(&d->hub.lock);
-    wk_link_on_step_scale(d->hub.link, (uint8_t)lround(100 * scale));
-    pthread_mutex_unlock(&d->hub.lock);
     return DILOCO_CONTINUE;
 }
 

@@ -203,12 +203,6 @@ static void count(struct learner *l, const struct wk_trainer_step *step)
         p->loss_sum += step->loss;
         p->losses++;
     }
-    uint32_t percent = (uint32_t)lround(100 * l->info.step_scale);
-    if (wk_trainer_scale(l->trainer, percent)) {
-        (void)diloco_scale_steps(l->session.diloco, l->info.step_scale, NULL); /* It takes its own value. */
-        note(l, "scale", percent, 0, 0, NULL);
-        dl_info("scaling the learning rate as the job asks percent=%u", percent);
-    }
     struct wk_progress progress = progress_of(&l->info);
     if (wk_trainer_hear(l->trainer, &progress)) {
         note(l, "schedule", wk_trainer_place(l->trainer), l->info.tokens_all, l->info.token_budget, NULL);

@@ -94,7 +94,7 @@ uint64_t wk_trainer_skipped(const struct wk_trainer *trainer); /* Updates, so fa
  * (wk_model_set_patience); nothing has changed. */
 DL_MUST_CHECK enum dl_rc wk_trainer_step(struct wk_trainer *trainer, struct wk_trainer_step *step, struct dl_err *err);
 
-/* Applies so many percent of the schedule's rate from now on (diloco_info.step_scale). True: that is a change. */
+/* Applies so many percent of the schedule's rate from now on, to replay merge rule 3. True: that is a change. */
 bool wk_trainer_scale(struct wk_trainer *trainer, uint32_t percent);
 
 #endif

@@ -62,7 +62,6 @@ void wk_job_on_pull(struct wk_link *link, const struct dl_wire_pull *pull)
 {
     link->job.stage = pull->stage > 0 ? pull->stage : link->job.stage;
     if (wk_shard_of(link, pull->fragment) == 0) {
-        link->job.scale_asked = pull->step_scale > 0 ? pull->step_scale : link->job.scale_asked;
         link->job.job_steps = pull->job_steps;
         link->job.training = pull->training;
     }

@@ -203,8 +203,6 @@ static inline struct dl_packing wk_step_packing(const struct dl_layout *layout, 
 void wk_link_on_step(struct wk_link *link, int64_t now_ns, uint64_t tokens, float loss);
 /* Whether the next step's boundary would wait for a round, or take a snapshot that cannot overlap further steps. */
 bool wk_link_will_wait(const struct wk_link *link);
-/* The trainer multiplies its learning rate by so many percent from now on. */
-void wk_link_on_step_scale(struct wk_link *link, uint8_t percent);
 /* The trainer cannot serve its state in this time, unless it takes a step sooner. Heartbeats tell the syncers. */
 void wk_link_on_pause(struct wk_link *link, int64_t from_ns, int64_t until_ns);
 /* A boundary without a step: while joining, and an evaluator's. */
@@ -327,7 +325,6 @@ struct wk_link_view {
     uint64_t verdicts[DL_VERDICT_COUNT]; /* Counts of the syncers' verdicts on this learner's pushes. */
     bool is_ending;                      /* The job's end, or this learner's, was announced. */
     bool is_main;
-    uint8_t step_scale;        /* The percent of its learning rate that the job asks the trainer to apply. */
     uint32_t refused;          /* Pushes in a row that were refused for what was in them. */
     uint32_t settings_changes; /* Times that a WELCOME brought other settings than the one before. */
 };

@@ -100,7 +100,6 @@ static void begin_snapshot(struct wk_link *link, uint32_t p, uint64_t round, boo
                  .fragment = p,
                  .facts = wk_push_facts(link, p, fragment->version),
                  .codec = (uint8_t)codec,
-                 .step_scale = link->boundary.scale_applied,
                  .stage = link->job.stage,
                  .has_tail = has_tail,
                  .bytes = dl_packing_bytes(dl_packing_of_push(&link->terms.layout->fragments[p], codec, has_tail))},

@@ -294,7 +294,6 @@ struct wk_job {
     uint64_t verdicts[DL_VERDICT_COUNT];
     uint32_t refused;    /* Pushes in a row, for what was in them. */
     uint8_t main;        /* enum dl_main */
-    uint8_t scale_asked; /* The step scale in percent, as on the wire. */
     uint8_t stage;       /* As on the wire. */
     uint64_t job_steps;  /* The job's count of steps, */
     uint32_t training;   /* and the learners that train. */
@@ -307,7 +306,6 @@ struct wk_boundary {
     bool joined;
     uint64_t step, tokens;
     float loss;
-    uint8_t scale_applied; /* The step scale in percent, as on the wire. */
     uint64_t step_ns, busy_ns;
     uint64_t updates_applied, last_round;
     enum wk_step_type work;                     /* What the trainer was last asked to do, */

@@ -56,11 +56,6 @@ void wk_link_on_prepared(struct wk_link *link)
     link->boundary.prepared = true;
 }
 
-void wk_link_on_step_scale(struct wk_link *link, uint8_t percent)
-{
-    link->boundary.scale_applied = percent < 100 ? percent : 0;
-}
-
 static bool all_adopted(const struct wk_link *link)
 {
     for (uint32_t p = 0; p < wk_fragment_count(link); p++) {

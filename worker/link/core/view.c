@@ -60,7 +60,6 @@ void wk_link_view(const struct wk_link *link, struct wk_link_view *view)
         .step_tokens = link->terms.step_tokens,
         .run = link->terms.run,
         .refused = link->job.refused,
-        .step_scale = link->job.scale_asked > 0 ? link->job.scale_asked : 100,
         .is_main = link->job.main == DL_MAIN_YES || (link->job.main == DL_MAIN_UNKNOWN && link->terms.learner == 0),
         .settings_changes = link->terms.settings_changes,
         .updates_applied = link->boundary.updates_applied,

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from .learner import Learner
     from .tracker import Tracker
 
-__version__ = "0.8.0"
+__version__ = "0.9.0"
 __all__ = ["Error", "Evaluator", "JobAbsent", "JobFailed", "Learner", "Refused", "Sampler", "Shards", "Stream",
            "Tracker", "results_dir"]
 
