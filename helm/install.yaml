@@ -1076,7 +1076,7 @@ spec:
                         type: boolean
                         default: false
                   failover:
-                    description: "Whether the operator replaces a syncer whose node is lost with one on a new volume. Auto: it does, except in the early jobs that the compatibility page names."
+                    description: "Whether the operator replaces a syncer whose node is lost with one on a new volume. Auto: it does."
                     type: string
                     enum:
                     - Auto
@@ -1210,7 +1210,7 @@ spec:
                     minimum: 0
                     maximum: 1024
                   updateStrategy:
-                    description: "How an edited template reaches running learners on Kubernetes. RollingUpdate: they are replaced a few at a time. OnDelete: only new pods get it. Auto: RollingUpdate, but OnDelete in the early jobs that the compatibility page names."
+                    description: "How an edited template reaches running learners on Kubernetes. RollingUpdate: they are replaced a few at a time. OnDelete: only new pods get it. Auto: RollingUpdate."
                     type: string
                     enum:
                     - Auto

@@ -87,20 +87,6 @@ bool dl_field_keep(const struct dl_field *field, const struct dl_spec_reading *h
     return false;
 }
 
-static uint32_t count_of(struct dl_count_or_percent quorum)
-{
-    return quorum.is_percent ? 0 : quorum.value;
-}
-
-/* A spec that needs more was invalid then, so it has been edited since. */
-void dl_spec_keep_former_max(struct dl_spec *spec)
-{
-    uint32_t quorum = DL_MAX(count_of(spec->sync.quorum), count_of(spec->sync.warmup.quorum));
-    if (!spec->learners.has_max && DL_MAX(spec->learners.replicas, quorum) <= DL_LEARNERS_MAX_PRESET) {
-        spec->learners.max = DL_LEARNERS_MAX_PRESET;
-    }
-}
-
 enum dl_rc dl_spec_check_frozen(const struct dl_spec *before, const struct dl_spec *after, struct dl_err *err)
 {
     if (strcmp(before->name, after->name) != 0) {

@@ -385,10 +385,6 @@ enum dl_rc dl_spec_read(const struct dl_node *root, const char *origin, const st
         rc =
             dl_rule_resolve(r.spec, rule != NULL && rule->kind == DL_NODE_SCALAR ? rule->text : NULL, how->before, err);
         rc = rc == DL_OK ? dl_spec_check(r.spec, was_seen(&r, "learners.replicas"), warnings, err) : rc;
-        if (how->before != NULL && how->before->learners.max == DL_LEARNERS_MAX_PRESET &&
-            dl_pools_reach(&how->before->learners) > DL_LEARNERS_MAX_PRESET) {
-            dl_spec_keep_former_max(r.spec);
-        }
         if (rc != DL_OK) {
             rc = dl_err_wrap(err, "%s", origin);
         }

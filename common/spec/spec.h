@@ -248,9 +248,6 @@ struct dl_evaluator_spec {       /* A user's evaluator on a cluster. Both member
 /* The most learners that the pools would run at once, with scavenging and fallbacks. */
 uint32_t dl_pools_reach(const struct dl_learners_spec *learners);
 #define DL_LEARNERS_MAX_PRESET 16u /* The least that an omitted learners.max means. */
-struct dl_spec;
-/* Sets an omitted learners.max as in a job that was created when it did not cover the pools. */
-void dl_spec_keep_former_max(struct dl_spec *spec);
 /* The most fragments that sizing gives so many shards. */
 uint32_t dl_shards_fragments_max(uint32_t shards);
 
@@ -289,7 +286,6 @@ struct dl_spec {
     struct dl_learners_spec learners;
     struct dl_evaluator_spec evaluator;
     struct dl_zone zone;
-    bool avoids_spot; /* Set by the operator too: only a template that selects spot nodes lets syncers onto them. */
 };
 
 /* Something valid that will probably disappoint; `text` says what, why, and which number would do. */

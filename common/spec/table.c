@@ -269,8 +269,7 @@ const struct dl_field dl_spec_fields[] = {
      "Lets a syncer start with an empty volume after its state was lost. Training continues from the weights of "
      "running learners, or from scratch if there are none."},
     ENUM("syncer.failover", syncer.failover, failovers, "Auto", DL_FIELD_ADDED,
-         "Whether the operator replaces a syncer whose node is lost with one on a new volume. Auto: it does, except in "
-         "the early jobs that the compatibility page names."),
+         "Whether the operator replaces a syncer whose node is lost with one on a new volume. Auto: it does."),
     F64("syncer.checkpointSeconds", syncer.checkpoint_seconds, "3600", 0, 1e6, PLAIN,
         "Maximum seconds between automatic checkpoints; the first ones are a minute apart. Twelve are kept; 0: "
         "disabled."),
@@ -322,8 +321,7 @@ const struct dl_field dl_spec_fields[] = {
         "Desired number of learners. Omitted: the sum over the pools, or 1."),
     ENUM("learners.updateStrategy", learners.update_strategy, updates, "Auto", DL_FIELD_ADDED,
          "How an edited template reaches running learners on Kubernetes. RollingUpdate: they are replaced a few at a "
-         "time. OnDelete: only new pods get it. Auto: RollingUpdate, but OnDelete in the early jobs that the "
-         "compatibility page names."),
+         "time. OnDelete: only new pods get it. Auto: RollingUpdate."),
     U32("learners.afterTrainingSeconds", learners.after_training_seconds, "600", 1, 604800, DL_FIELD_ADDED,
         "How long your scripts may keep running once the budget is used, to save, evaluate or upload. A script that "
         "takes longer is stopped and reported."),

@@ -70,8 +70,7 @@ void op_life_skip_unchanged(struct op_job *job)
 
 bool op_life_rolls(const struct op_job *job)
 {
-    return job->update_strategy == DL_UPDATE_ROLLING ||
-           (job->update_strategy == DL_UPDATE_AUTO && job->record.job.rolls_by_default);
+    return job->update_strategy == DL_UPDATE_ROLLING || job->update_strategy == DL_UPDATE_AUTO;
 }
 
 void op_life_start(struct op_job *job, int64_t wall_ns)

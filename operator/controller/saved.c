@@ -20,6 +20,11 @@ char *op_saved_write(const struct op_job *job, bool is_over)
     dl_json_out_init(&out);
     dl_json_object_begin(&out, NULL);
     dl_record_put(&op_job_record_table, &job->record, DL_FORM_JOB, &out);
+    /* An operator of 0.8.0 may take the lease during an upgrade, and without these takes the job for an old one. */
+    dl_json_put_bool(&out, "failoverByDefault", true);
+    dl_json_put_bool(&out, "rollsByDefault", true);
+    dl_json_put_bool(&out, "avoidsSpot", true);
+    dl_json_put_bool(&out, "modelledCpu", job->guest == NULL && job->sizing->autosize.parameters != 0);
     dl_json_object_begin(&out, "proven");
     dl_record_put(&op_job_record_proven_table, &job->record, DL_FORM_JOB, &out);
     op_proven_save(job, &out);
@@ -52,12 +57,11 @@ void op_saved_load(const struct op_controller *c, struct op_job *job, const cJSO
     dl_record_parse(&op_job_record_proven_table, proven, &job->record);
     lasting->shards = DL_MIN(lasting->shards, (uint32_t)DL_SPEC_SHARDS_MAX);
     lasting->fragments = DL_MIN(lasting->fragments, (uint32_t)DL_SPEC_FRAGMENTS_MAX);
-    lasting->learners_max = DL_MIN(lasting->learners_max, (uint32_t)DL_SPEC_LEARNERS_MAX);
+    lasting->learners_max =
+        DL_MIN(DL_MAX(lasting->learners_max, DL_LEARNERS_MAX_PRESET), (uint32_t)DL_SPEC_LEARNERS_MAX);
     if (!job->life->has_phase) {
-        lasting->fails_over_by_default = lasting->rolls_by_default = true;
         lasting->chooses_shards = c->options.render.caps.memory_bytes > 0;
         lasting->setup.stage = OP_SETUP_OPEN;
-        lasting->learners_max = DL_LEARNERS_MAX_PRESET;
     }
     op_proven_init(job, proven);
     op_sizing_restore(c, job, saved);

@@ -34,9 +34,7 @@ enum dl_rc op_shape_parse(const struct op_job *job, struct dl_spec **out, struct
         spec->sync.fragments = misses_fragments(job) ? job->record.job.fragments : spec->sync.fragments;
         spec->sync.tuned.fragments = false; /* As if the manifest had named either value. */
     }
-    if (rc == DL_OK && job->record.job.learners_max == 0) {
-        dl_spec_keep_former_max(*out);
-    } else if (rc == DL_OK && !(*out)->learners.has_max) { /* Lowering it would restart the syncers in vain. */
+    if (rc == DL_OK && !(*out)->learners.has_max) { /* Lowering it would restart the syncers in vain. */
         (*out)->learners.max = DL_MAX((*out)->learners.max, job->record.job.learners_max);
     }
     return rc;

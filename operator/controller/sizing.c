@@ -212,12 +212,6 @@ void op_sizing_save(const struct op_job *job, struct dl_json_out *out)
     if (autosize->zone.is_preferred) {
         dl_json_put_text(out, "zone", autosize->zone.name);
     }
-    if (autosize->has_modelled_cpu) {
-        dl_json_put_bool(out, "modelledCpu", true);
-    }
-    if (autosize->avoids_spot) {
-        dl_json_put_bool(out, "avoidsSpot", true);
-    }
     dl_json_put_u64(out, "volumeGi", autosize->volume_gib);
     dl_json_put_u64(out, "outputGi", autosize->output_gib);
     if (job->guest != NULL) {
@@ -236,9 +230,7 @@ void op_sizing_restore(const struct op_controller *c, struct op_job *job, const 
     autosize->learners = dl_json_u32(saved, "sizedLearners", 0);
     autosize->zone.is_preferred = !job->life->has_phase || dl_json_member(saved, "zone") != NULL;
     snprintf(autosize->zone.name, sizeof autosize->zone.name, "%s", dl_json_text(saved, "zone", ""));
-    autosize->has_modelled_cpu = dl_json_bool(saved, "modelledCpu", false);
-    autosize->avoids_spot = dl_json_bool(saved, "avoidsSpot", !job->life->has_phase);
-    autosize->relay_pods = DL_MIN(dl_json_u32(saved, "relayPods", !job->life->has_phase), (uint32_t)DL_SPEC_SHARDS_MAX);
+    autosize->relay_pods = DL_MIN(DL_MAX(dl_json_u32(saved, "relayPods", 1), 1u), (uint32_t)DL_SPEC_SHARDS_MAX);
     autosize->memory_mib = dl_json_u64(saved, "memoryMi", 0);
     autosize->volume_gib = dl_json_u64(saved, "volumeGi", 0);
     autosize->output_gib = dl_json_u64(saved, "outputGi", autosize->volume_gib); /* They used to be the same. */

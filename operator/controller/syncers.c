@@ -78,7 +78,7 @@ static bool look(const struct op_controller *c, const struct op_job *job, struct
         .find_node = find_node,
         .has_usable_node = has_usable_node,
         .nodes = &c->cache->nodes,
-        .is_enabled = mode == DL_FAILOVER_ALWAYS || (mode == DL_FAILOVER_AUTO && job->record.job.fails_over_by_default),
+        .is_enabled = mode == DL_FAILOVER_ALWAYS || mode == DL_FAILOVER_AUTO,
         .is_suspended = job->wanted.suspend,
         .learner_patience_ns = job->learner_patience_ns,
         .now_ns = op_loop_now_ns(c->loop),

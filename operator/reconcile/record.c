@@ -7,7 +7,6 @@ static const char *const stage_names[] = {"done", "open", "held", "replacing", N
 #define OPTIONAL .optional = DL_FORM_BOTH
 #define DL_RECORD struct op_job_record
 const struct dl_record_field op_job_record_table = DL_TABLE(
-    DL_VALUE("failoverByDefault", job.fails_over_by_default), DL_VALUE("rollsByDefault", job.rolls_by_default),
     DL_VALUE("choosesShards", job.chooses_shards, OPTIONAL), DL_VALUE("chosenShards", job.shards, OPTIONAL),
     DL_VALUE("chosenFragments", job.fragments, OPTIONAL), DL_VALUE("learnersMax", job.learners_max, OPTIONAL),
     DL_GROUP("setup", DL_FIELDS(

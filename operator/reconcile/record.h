@@ -26,11 +26,10 @@ struct op_setup {
     char message[OP_CONDITION_MESSAGE_MAX]; /* and what to change. */
 };
 
-struct op_for_job {                               /* Never reset. */
-    bool fails_over_by_default, rolls_by_default; /* What Auto means. False for jobs older than these features. */
+struct op_for_job {             /* Never reset. */
     bool chooses_shards;        /* The job began without syncer.shards, under an operator that chooses them. */
     uint32_t shards, fragments; /* As chosen; 0: the spec's value, or its default. */
-    uint32_t learners_max;      /* The most that an omitted learners.max has meant; 0: it does not cover the pools. */
+    uint32_t learners_max;      /* The most that an omitted learners.max has meant. */
     bool has_found_claims;      /* Some were there before its first StatefulSet, and may know higher incarnations. */
     struct op_setup setup;
     uint64_t parameters;             /* The model's size as the syncers reported it; 0: unknown. */

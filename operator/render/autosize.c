@@ -17,9 +17,8 @@
 #define MIB 0x1p20
 #define GIB 0x1p30
 #define INITIAL_PARAMETERS_MAX 2000000 /* Such a model fits into the default request. */
-#define PARAMETERS_PER_CORE 5e8        /* Before 0.7.0, with the interval and the learners below. */
+#define PARAMETERS_PER_CORE 5e8        /* For a relay, at the interval below. */
 #define CORE_INTERVAL 24.0
-#define CORE_LEARNERS 4.0
 #define CORES_MIN 0.1
 
 static double gib_of(uint64_t bytes)
@@ -75,7 +74,6 @@ void op_autosize_grow(struct op_autosize *sizing, const struct op_autosize_caps 
     const struct dl_sizing needs = dl_sizing_of(spec, parameters, sizing->learners);
     uint64_t gib = (uint64_t)(op_autosize_volume_bytes(caps, spec, parameters) / GIB);
     sizing->parameters = parameters;
-    sizing->has_modelled_cpu = true;
     sizing->memory_mib = DL_MAX(sizing->memory_mib, needs.memory_request >> 20);
     sizing->volume_gib = DL_MAX(sizing->volume_gib, gib);
 }
@@ -83,7 +81,7 @@ void op_autosize_grow(struct op_autosize *sizing, const struct op_autosize_caps 
 bool op_autosize_grow_relay(struct op_autosize *sizing, const struct op_autosize_caps *caps, const struct dl_spec *spec,
                             struct dl_relay_load load)
 {
-    if (!sizing->is_enabled || !sizing->omits_memory || sizing->relay_pods == 0 || load.learners < 2 ||
+    if (!sizing->is_enabled || !sizing->omits_memory || load.learners < 2 ||
         load.parameters <= DL_MAX(sizing->parameters, (uint64_t)INITIAL_PARAMETERS_MAX)) {
         return false;
     }
@@ -113,13 +111,13 @@ static void request(cJSON *container, const char *resource, const char *amount, 
 
 static double cores_of(const struct op_autosize *sizing, const struct dl_spec *spec, uint64_t parameters)
 {
-    if (!sizing->has_modelled_cpu) {
-        double rate = fmax(CORE_INTERVAL / spec->sync.interval, 1) * fmax(sizing->learners / CORE_LEARNERS, 1);
+    if (spec->invitation[0] != 0 || parameters == 0) {
+        double rate = fmax(CORE_INTERVAL / spec->sync.interval, 1);
         return (double)parameters / spec->syncer.shards / PARAMETERS_PER_CORE * rate;
     }
     struct dl_spec sized = *spec;
     sized.learners.has_max = true;
-    sized.learners.max = sizing->learners;
+    sized.learners.max = sizing->learners != 0 ? sizing->learners : dl_sizing_fleet(spec);
     return dl_sizing_traffic(&sized, parameters, dl_sizing_step_seconds(parameters)).shard_cores;
 }
 
@@ -147,7 +145,6 @@ bool op_autosize_apply(const struct op_autosize *sizing, const struct op_autosiz
                        struct dl_spec *spec)
 {
     spec->zone = sizing->zone;
-    spec->avoids_spot = sizing->avoids_spot;
     bool is_relay = spec->invitation[0] != 0;
     if ((is_relay ? sizing->parameters == 0 : sizing->initial_max == UINT64_MAX) ||
         (!sizing->is_enabled && sizing->memory_mib == 0)) {
@@ -187,7 +184,7 @@ void op_autosize_predict(struct op_autosize *sizing, bool omits_shards, bool omi
     const struct op_autosize_caps caps = {op_quantity(DL_SIZING_MEMORY_MAX), DL_SIZING_CORES_MAX,
                                           op_quantity(DL_SIZING_VOLUME_MAX)};
     struct op_problem ignored;
-    *sizing = (struct op_autosize){.is_enabled = true, .chooses_shards = omits_shards, .avoids_spot = true};
+    *sizing = (struct op_autosize){.is_enabled = true, .chooses_shards = omits_shards};
     op_autosize_on_spec(sizing, spec, omits_volume);
     if (op_autosize_is_due(sizing, parameters) &&
         op_autosize_choose(sizing, &caps, parameters, omits_shards, spec, &ignored)) {

@@ -20,21 +20,18 @@ struct op_autosize_caps { /* For one shard. A `memory_bytes` of 0 turns sizing o
 };
 
 struct op_autosize {
-    bool is_enabled;       /* False for jobs that are older than sizing: they keep their resources. */
-    bool chooses_shards;   /* The job began without syncer.shards. */
-    bool omits_volume;     /* The manifest has no syncer.storage.size, */
-    bool omits_memory;     /* or no memory for the syncers. */
-    double written_bytes;  /* The manifest's syncer.storage.size, or its default. */
-    uint64_t initial_max;  /* The largest model that needs no sizing. UINT64_MAX: the job sets all resources. */
-    uint64_t parameters;   /* The model that the syncers are sized for; 0: they have their initial size. */
-    uint32_t learners;     /* The fleet that they are sized for; 0: an earlier version sized them. */
-    bool has_modelled_cpu; /* False: an earlier version sized them, and they keep its CPU request. */
+    bool is_enabled;      /* False if the job began without sizing: it keeps its resources. */
+    bool chooses_shards;  /* The job began without syncer.shards. */
+    bool omits_volume;    /* The manifest has no syncer.storage.size, */
+    bool omits_memory;    /* or no memory for the syncers. */
+    double written_bytes; /* The manifest's syncer.storage.size, or its default. */
+    uint64_t initial_max; /* The largest model that needs no sizing. UINT64_MAX: the job sets all resources. */
+    uint64_t parameters;  /* The model that the syncers are sized for; 0: they have their initial size. */
+    uint32_t learners;    /* The fleet that they are sized for; 0: not recorded. */
     struct dl_zone zone;
-    bool avoids_spot; /* As in dl_spec. */
     /* What the job has been given, by this or an earlier version. It never gets less. 0: the default. */
     uint64_t memory_mib, volume_gib, output_gib;
-    uint32_t
-        relay_pods; /* For a job with an invitation. 0: it is older than their sizing, and its relay stays as it is. */
+    uint32_t relay_pods; /* For a job with an invitation. */
 };
 
 /* Call for every generation of the job, before op_autosize_apply changes that spec. */

@@ -192,11 +192,10 @@ static bool needs_exclusion(const struct op_render *render, const struct op_spot
     return !label->is_always_tainted && !is_rejected;
 }
 
-/* In older jobs, any node affinity lets syncers onto spot nodes. On Autopilot a pod only gets one by asking for it. */
+/* On Autopilot a pod only gets a spot node by asking for it. */
 static void keep_off_spot(const struct op_render *render, cJSON *spec)
 {
-    bool has_affinity = dl_json_member(dl_json_member(spec, "affinity"), "nodeAffinity") != NULL;
-    if (render->options->platform == OP_PLATFORM_AUTOPILOT || (has_affinity && !render->spec->avoids_spot)) {
+    if (render->options->platform == OP_PLATFORM_AUTOPILOT) {
         return;
     }
     cJSON *terms = required_terms(spec), *term;
@@ -212,7 +211,7 @@ static void keep_off_spot(const struct op_render *render, cJSON *spec)
 
 void op_render_syncer_placement(const struct op_render *render, cJSON *spec)
 {
-    if (render->spec->avoids_spot && selects_spot(spec)) {
+    if (selects_spot(spec)) {
         op_render_spot_tolerations(spec, false);
     } else {
         keep_off_spot(render, spec);

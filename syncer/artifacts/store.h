@@ -24,9 +24,9 @@ enum sy_artifact_verb {
 struct sy_artifact_request {
     enum sy_artifact_verb verb;
     char name[SY_ARTIFACT_NAME_MAX];
-    uint64_t version;      /* The one that the client knows; 0: none. */
-    uint64_t upload;       /* Chosen at random by the client for each file that it writes. */
-    uint64_t offset, size; /* `size` is that of the whole file. */
+    uint64_t version;                  /* The one that the client knows; 0: none. */
+    uint64_t upload;                   /* Chosen at random by the client for each file that it writes. */
+    uint64_t offset, size;             /* `size` is that of the whole file. */
     uint64_t session;                  /* The one in which the pod has read the index. */
     uint64_t keep;                     /* The upload begins with so many bytes of `version`, which is all of it. */
     uint64_t held_ns;                  /* `stored_ns` of the version that the pod removes, or stores again. */

@@ -131,7 +131,7 @@ static void test_an_upgrade_shrinks_and_restarts_nothing(void)
     put_job(CUSTOM(""));
     UNTIL(contains(SET, "1171m") && contains(JOB, "sizedFor\\\":1000000000"));
     upgrade("{\\\"sizing\\\":true,\\\"sizedFor\\\":1000000000,\\\"volumeGi\\\":98}", "25Gi");
-    CU_ASSERT(contains(SET, "2000m"));
+    CU_ASSERT(contains(SET, "1171m"));
     CU_ASSERT(contains(SET, "25600Mi") && contains(JOB, "volumeGi\\\":98") && contains(JOB, "outputGi\\\":98"));
     CU_ASSERT_FALSE(contains(JOB, "SyncerTooSmall"));
     end_stage();

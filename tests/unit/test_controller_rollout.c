@@ -497,12 +497,13 @@ static void test_a_resumed_job_falls_back_from_an_edit_that_never_starts(void)
     }
 }
 
-static void test_an_upgrade_restarts_nothing_and_older_jobs_opt_in(void)
+static void test_an_upgrade_restarts_nothing_and_older_jobs_roll_too(void)
 {
     begin(3, 3, POOL("p", 0, "old"));
     world.worker_image = "upgraded";
     restart_operator();
     pass(300);
+    CU_ASSERT_EQUAL(weakest, 3);
     stop_operator();
     PATCH_WITH(job(), "{'status':{'controllerState':'{}'}}");
     EACH_OBJECT(pod, &op_res_pods)
@@ -511,9 +512,6 @@ static void test_an_upgrade_restarts_nothing_and_older_jobs_opt_in(void)
     }
     start_operator();
     edit(POOL("p", 0, "new"));
-    pass(300);
-    CU_ASSERT(weakest == 3 && count_with("old") == 3);
-    PATCH_WITH(job(), "{'spec':{'learners':{'updateStrategy':'RollingUpdate'}}}");
     WITHIN(300, count_with("new") == 3);
     PATCH_WITH(job(), "{'spec':{'learners':{'updateStrategy':'OnDelete'}}}");
     edit(POOL("p", 0, "old"));
@@ -565,6 +563,6 @@ UNIT_MAIN("controller_rollout", {"learners are replaced a few at a time", test_l
            test_a_template_that_resumes_from_a_rollback_stays_proven},
           {"a resumed job falls back from an edit that never starts",
            test_a_resumed_job_falls_back_from_an_edit_that_never_starts},
-          {"an upgrade restarts nothing, and older jobs opt in",
-           test_an_upgrade_restarts_nothing_and_older_jobs_opt_in},
+          {"an upgrade restarts nothing, and older jobs roll too",
+           test_an_upgrade_restarts_nothing_and_older_jobs_roll_too},
           {"revisions are the same in every version", test_revisions_are_the_same_in_every_version})

@@ -228,7 +228,7 @@ static int max_with_scavenging(int learners)
     return max;
 }
 
-static void test_an_omitted_maximum_covers_the_pools_of_a_new_job(void)
+static void test_an_omitted_maximum_covers_the_pools(void)
 {
     for (int is_older = 0; is_older < 2; is_older++) {
         begin(2000000, "");
@@ -242,8 +242,8 @@ static void test_an_omitted_maximum_covers_the_pools_of_a_new_job(void)
             restart_operator();
         }
         CU_ASSERT_EQUAL(max_with_scavenging(8), 16);
-        CU_ASSERT_EQUAL(max_with_scavenging(20), is_older ? 16 : 20);
-        CU_ASSERT_EQUAL(max_with_scavenging(18), is_older ? 16 : 20);
+        CU_ASSERT_EQUAL(max_with_scavenging(20), 20);
+        CU_ASSERT_EQUAL(max_with_scavenging(18), 20);
         end();
     }
 }
@@ -553,7 +553,7 @@ UNIT_MAIN("controller_setup",
           {"the cloud samples get what check recommends", test_the_cloud_samples_get_what_check_recommends},
           {"only what must change is replaced", test_only_what_must_change_is_replaced},
           {"provided volumes that suffice are not expanded", test_provided_volumes_that_suffice_are_not_expanded},
-          {"an omitted maximum covers the pools of a new job", test_an_omitted_maximum_covers_the_pools_of_a_new_job},
+          {"an omitted maximum covers the pools", test_an_omitted_maximum_covers_the_pools},
           {"the syncers move to the zone of the GPUs", test_the_syncers_move_to_the_zone_of_the_gpus},
           {"the operator may restart at any moment", test_the_operator_may_restart_at_any_moment},
           {"late requests, restarts and edits overlap", test_late_requests_restarts_and_edits_overlap},

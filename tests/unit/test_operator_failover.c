@@ -77,19 +77,21 @@ static void test_restarted_learner_is_no_witness(void)
     expect_no_failover();
 }
 
-static void test_earlier_jobs_keep_their_volumes(void)
+static void test_only_a_job_that_opts_out_keeps_its_volumes(void)
 {
     run_with_standby("\"syncer\":{\"failover\":\"Never\"}," TWO_LEARNERS);
     CU_ASSERT_FALSE(contains(SET, "DILOCO_TERMS"));
+    expect_no_failover();
+
+    run_with_standby("\"syncer\":{\"failover\":\"Never\"}," TWO_LEARNERS);
     stop_operator();
     patch(JOB, "{\"spec\":{\"syncer\":null},\"status\":{\"controllerState\":\"{}\"}}");
     start_operator();
-    UNTIL(contains(JOB, "witness0"));
-    CU_ASSERT_FALSE(contains(SET, "DILOCO_TERMS"));
-    expect_no_failover();
+    UNTIL(contains(SET, "DILOCO_TERMS"));
+    end_stage();
 }
 
 UNIT_MAIN("operator_failover",
           {"a new operator records the term before it acts", test_new_operator_records_the_term_before_it_acts},
           {"a restarted learner is no witness", test_restarted_learner_is_no_witness},
-          {"earlier jobs keep their volumes", test_earlier_jobs_keep_their_volumes})
+          {"only a job that opts out keeps its volumes", test_only_a_job_that_opts_out_keeps_its_volumes})

@@ -308,30 +308,29 @@ static void test_syncers_go_to_spot_nodes_only_if_selected(void)
 {
     static const struct {
         const char *placement;
-        int exclusions, in_older_job; /* One for each term. */
+        int exclusions; /* One for each term. */
     } rows[] = {
-        {"", 1, 1},
-        {"nodeSelector: {pool: cpu}", 1, 1},
-        {"affinity: {nodeAffinity: {}}", 1, 0},
-        {"affinity: {nodeAffinity: {preferredDuringSchedulingIgnoredDuringExecution: []}}", 1, 0},
-        {REQUIRED(IN("zone", "a")), 1, 0},
-        {REQUIRED(IN("zone", "a") ", " IN("zone", "b")), 2, 0},
-        {REQUIRED(IN("karpenter.sh/capacity-type", "on-demand")), 1, 0},
-        {REQUIRED(IN("karpenter.sh/capacity-type", "on-demand, spot")), 0, 0},
-        {"nodeSelector: {cloud.google.com/gke-spot: 'true'}", 0, 1},
+        {"", 1},
+        {"nodeSelector: {pool: cpu}", 1},
+        {"affinity: {nodeAffinity: {}}", 1},
+        {"affinity: {nodeAffinity: {preferredDuringSchedulingIgnoredDuringExecution: []}}", 1},
+        {REQUIRED(IN("zone", "a")), 1},
+        {REQUIRED(IN("zone", "a") ", " IN("zone", "b")), 2},
+        {REQUIRED(IN("karpenter.sh/capacity-type", "on-demand")), 1},
+        {REQUIRED(IN("karpenter.sh/capacity-type", "on-demand, spot")), 0},
+        {"nodeSelector: {cloud.google.com/gke-spot: 'true'}", 0},
     };
-    for (size_t i = 0; i < 2 * DL_COUNT_OF(rows); i++) {
+    for (size_t i = 0; i < DL_COUNT_OF(rows); i++) {
         char text[512];
-        snprintf(text, sizeof text, "  syncer: {template: {spec: {%s}}}\n", rows[i / 2].placement);
+        snprintf(text, sizeof text, "  syncer: {template: {spec: {%s}}}\n", rows[i].placement);
         struct dl_spec *spec = parse(text);
-        spec->avoids_spot = i % 2 == 0;
         cJSON *set = part_of(spec, OP_OWNED_SET, 1);
         DL_AUTO_FREE char *printed = cJSON_PrintUnformatted(set);
         int found = 0;
         for (const char *rest = printed; (rest = strstr(rest, "gke-spot\",\"operator\":\"NotIn")) != NULL; rest++) {
             found++;
         }
-        CU_ASSERT_EQUAL(found, spec->avoids_spot ? rows[i / 2].exclusions : rows[i / 2].in_older_job);
+        CU_ASSERT_EQUAL(found, rows[i].exclusions);
         cJSON_Delete(set);
         dl_spec_free(spec);
     }
@@ -343,12 +342,6 @@ static void test_a_syncer_requests_the_cores_that_it_uses(void)
     CU_ASSERT_DOUBLE_EQUAL(give((struct job){1e9, .learners = 4}).cores, 0.89, 0.02);
     CU_ASSERT(15 * give((struct job){7e9, .shards = 15, .fragments = 72, .learners = 14}).cores < 21);
     CU_ASSERT_EQUAL(give((struct job){8e9, .shards = 4, .learners = 64}).cores, caps.cores);
-
-    struct dl_spec *spec = spec_of((struct job){1e9, .learners = 4});
-    struct op_autosize older = {.is_enabled = true, .parameters = 1000000000, .learners = 4};
-    op_autosize_on_spec(&older, spec, true);
-    CU_ASSERT(op_autosize_apply(&older, &caps, 0, spec) && strstr(spec->syncer.template_json, "2000m") != NULL);
-    dl_spec_free(spec);
 }
 
 static void test_traffic_is_that_of_the_full_interval(void)
