@@ -13,7 +13,7 @@
 #define DL_DEGRADED_DISK "SyncerDiskTooSlow"
 #define DL_DEGRADED_CPU "SyncerCPUTooSlow"
 
-/* How the warning about merged pushes that disagree begins. It can last for a whole run, so any other replaces it. */
+/* How the warning about merged pushes that disagree begins. */
 #define DL_WARNING_DISSENT "merging pushes that disagree with the others'"
 #define DL_WARNING_HELD_BACK "the guard limits learner"
 #define DL_WARNING_REFUSED " was refused: " /* Between a learner's name and the reason. */
@@ -21,7 +21,7 @@
 #define DL_WARNING_PULLED "pulled the model away"
 #define DL_WARNING_IDLE "moves nothing"
 #define DL_WARNING_COUNT "reports far more tokens than before"
-/* How a shard begins to say that no learner moves its fragments. They may be frozen, so all shards must say it. */
+/* How a shard begins to say that no learner moves its fragments. */
 #define DL_WARNING_STOPPED "no learner's optimizer changes the weights"
 /* How the warning about an overdue fragment begins, and one of its causes. */
 #define DL_WARNING_STALLED "merging has stopped"

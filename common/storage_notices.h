@@ -5,7 +5,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-/* Prefixes of the `warning` in /status. */
+/* Prefixes of the `warning` in /status. Programs read its code (status/warning_code.h). */
 #define DL_WARNING_UPLOAD "checkpoint upload failed: "
 #define DL_WARNING_RESTORED "restored from the bucket: "
 #define DL_WARNING_FAILOVER "failed over: "

@@ -66,7 +66,7 @@ void op_local_outcome_update(struct op_supervisor *s, const struct dl_job_status
     if (s->plan.crash_looping > 0 && outcome->crash[0] != 0) {
         op_problem_set(&problem, OP_PROBLEM_CRASH_LOOP, "%s", outcome->crash);
     } else if (is_heard) {
-        op_problem_of_warning(status->warning, &problem);
+        op_problem_of_warning(status->warning_code, status->warning, &problem);
     }
     const struct op_facts facts = {
         .job = s->spec->name,

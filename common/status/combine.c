@@ -26,11 +26,6 @@ static void combine_validations(struct dl_job_status *all, const struct dl_job_s
     }
 }
 
-static bool begins_with(const char *text, const char *start)
-{
-    return strncmp(text, start, strlen(start)) == 0;
-}
-
 /* A rollback needs the checkpoint on every shard, and a failover may have cost one shard all of them. */
 static bool overrules_advice(const struct dl_job_status *status, const struct dl_job_status *other)
 {
@@ -41,19 +36,20 @@ static bool overrules_advice(const struct dl_job_status *status, const struct dl
 /* The first shard's warning stands, unless another is more urgent. Training has stopped only if all shards say so. */
 static void combine_warnings(struct dl_job_status *all, const struct dl_job_status *one)
 {
-    bool has_stopped = begins_with(all->warning, DL_WARNING_STOPPED);
-    if (begins_with(one->warning, DL_WARNING_STOPPED)) {
+    bool has_stopped = all->warning_code == DL_CODE_STOPPED;
+    if (one->warning_code == DL_CODE_STOPPED) {
         if (has_stopped) {
             snprintf(all->degraded, sizeof all->degraded, DL_DEGRADED_STALLED);
         }
         return;
     }
-    bool yields = one->warning[0] != 0 &&
-                  (begins_with(all->warning, DL_WARNING_DISSENT) || begins_with(all->warning, DL_WARNING_HELD_BACK));
+    bool yields =
+        one->warning[0] != 0 && (all->warning_code == DL_CODE_DISSENT || all->warning_code == DL_CODE_HELD_BACK);
     if (all->warning[0] == 0 || has_stopped || yields || (all->degraded[0] == 0 && one->degraded[0] != 0) ||
         overrules_advice(one, all)) {
         memcpy(all->degraded, one->degraded, sizeof all->degraded);
         memcpy(all->warning, one->warning, sizeof all->warning);
+        all->warning_code = one->warning_code;
         memcpy(all->roll_back_to, one->roll_back_to, sizeof all->roll_back_to);
     }
 }
@@ -73,6 +69,7 @@ static void combine_job(struct dl_job_status *all, const struct dl_job_status *o
     }
     if (all->storage_warning[0] == 0) {
         memcpy(all->storage_warning, one->storage_warning, sizeof all->storage_warning);
+        all->storage_warning_code = one->storage_warning_code;
     }
     all->loss = knows_more && !isnan(one->loss) ? one->loss : all->loss;
     all->tuning = one->tuning.interval > all->tuning.interval ? one->tuning : all->tuning;

@@ -136,6 +136,12 @@ enum dl_rc dl_status_parse_tree(const cJSON *tree, struct dl_job_status *out, st
     }
     struct dl_job_status status = {0};
     dl_record_parse(&dl_job_record, tree, &status);
+    if (status.warning_code == DL_CODE_NONE) {
+        status.warning_code = dl_warning_code_infer(status.warning);
+    }
+    if (status.storage_warning_code == DL_CODE_NONE) {
+        status.storage_warning_code = dl_warning_code_infer(status.storage_warning);
+    }
     forget_without_loss(&status.validation_first);
     forget_without_loss(&status.validation_last);
     dl_audit_make_plain(&status.audit);

@@ -70,12 +70,12 @@ static bool track_silent_syncers(struct turn *t)
     return failures >= OP_SILENT_POLLS && failures > status->excused_polls + 1 && !op_progress_is_heard(t);
 }
 
-static void take_warning(struct turn *t, const char *warning)
+static void take_warning(struct turn *t, const struct dl_job_status *view)
 {
-    op_problem_of_warning(warning, &t->problem);
+    op_problem_of_warning(view->warning_code, view->warning, &t->problem);
     if (t->problem.kind == OP_PROBLEM_NONE && !t->job->status->has_told_dissent) {
         t->job->status->has_told_dissent = true;
-        op_job_event(t->c, t->job, true, "LearnersDisagree", "Reconcile", "%s", warning);
+        op_job_event(t->c, t->job, true, "LearnersDisagree", "Reconcile", "%s", view->warning);
     }
 }
 
@@ -183,7 +183,7 @@ static bool find_problem(struct turn *t)
     }
     if (t->problem.kind == OP_PROBLEM_NONE && op_progress_is_heard(t) && !op_job_is_over(t->plan.phase) &&
         job->progress->view.warning[0] != 0) {
-        take_warning(t, job->progress->view.warning);
+        take_warning(t, &job->progress->view);
     }
     if (t->problem.kind == OP_PROBLEM_NONE && !take(t, &job->retries[OP_RETRY_RESIZE].problem)) {
         t->problem = job->sizing->problem;

@@ -57,7 +57,7 @@ void op_problem_of_rollout(const struct op_plan *plan, const struct op_problem *
 
 /* Sets `out` if the syncers' warning, which may be empty, means trouble. Learners with different data disagree for a
  * whole run, which must not keep the job Degraded and its alert firing. */
-void op_problem_of_warning(const char *warning, struct op_problem *out);
+void op_problem_of_warning(enum dl_warning_code code, const char *warning, struct op_problem *out);
 
 /* A pod with a syncer's volume depends on a node that does not respond. `more` continues that sentence. */
 void op_problem_of_lost_node(const char *pod, const char *node, const char *more, struct op_problem *out);

@@ -317,9 +317,10 @@ int64_t op_syncer_expected_from_ns(const struct op_pod *pod, const struct op_pod
     return has_failed ? INT64_MAX : DL_MAX(pod->created_ns, pod->placed_ns) + FIRST_ERROR_NS;
 }
 
-void op_problem_of_warning(const char *warning, struct op_problem *out)
+void op_problem_of_warning(enum dl_warning_code code, const char *warning, struct op_problem *out)
 {
-    if (warning[0] != 0 && strncmp(warning, DL_WARNING_DISSENT, strlen(DL_WARNING_DISSENT)) != 0) {
-        op_problem_set(out, op_warning_kind(warning), "%s", warning);
+    enum op_problem_kind kind = op_warning_kind(code);
+    if (kind != OP_PROBLEM_NONE) {
+        op_problem_set(out, kind, "%s", warning);
     }
 }

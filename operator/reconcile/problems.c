@@ -32,7 +32,7 @@ void op_problems_combine(const struct op_problems *all, struct op_problem *out, 
     struct op_problem *storage = &asides[OP_ASIDE_STORAGE], *rollout = &asides[OP_ASIDE_ROLLOUT];
     memset(asides, 0, OP_ASIDES * sizeof *asides);
     if (view != NULL) {
-        op_problem_of_warning(view->storage_warning, storage);
+        op_problem_of_warning(view->storage_warning_code, view->storage_warning, storage);
     }
     *rollout = all->halt.kind != OP_PROBLEM_NONE ? all->halt : all->rollout_wait;
     const struct op_problem *shown = rollout->kind == OP_PROBLEM_NONE || outranks_rollout(all) ? &all->first
@@ -44,7 +44,7 @@ void op_problems_combine(const struct op_problems *all, struct op_problem *out, 
         asides[OP_ASIDE_FIRST] = all->first;
     }
     if (view != NULL && view->degraded[0] != 0 && out->kind != OP_PROBLEM_NONE) {
-        op_problem_of_warning(view->warning, &asides[OP_ASIDE_TRAINING]);
+        op_problem_of_warning(view->warning_code, view->warning, &asides[OP_ASIDE_TRAINING]);
     }
     /* Each is cut short by the next, so those that can lose data come last. */
     static const int order[] = {OP_ASIDE_ROLLOUT, OP_ASIDE_FIRST, OP_ASIDE_TRAINING, OP_ASIDE_STORAGE};

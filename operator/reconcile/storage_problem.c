@@ -26,17 +26,18 @@ bool op_stored_shape_read(const struct op_pod *pod, struct op_stored_shape *out)
     return shards >= 1 && shards <= DL_SPEC_SHARDS_MAX && fragments <= DL_SPEC_FRAGMENTS_MAX && parameters > 0;
 }
 
-enum op_problem_kind op_warning_kind(const char *warning)
+enum op_problem_kind op_warning_kind(enum dl_warning_code code)
 {
-    if (strncmp(warning, DL_WARNING_UPLOAD, strlen(DL_WARNING_UPLOAD)) == 0) {
-        return OP_PROBLEM_BUCKET_UNAVAILABLE;
+    switch (code) {
+    case DL_CODE_NONE:
+    case DL_CODE_DISSENT: return OP_PROBLEM_NONE;
+    case DL_CODE_UPLOAD: return OP_PROBLEM_BUCKET_UNAVAILABLE;
+    case DL_CODE_STORAGE: return OP_PROBLEM_NOT_STORED;
+    case DL_CODE_FAILOVER: return OP_PROBLEM_FAILED_OVER;
+    case DL_CODE_RESTORED: return OP_PROBLEM_STATE_RESTORED;
+    case DL_CODE_OTHER:
+    case DL_CODE_STOPPED:
+    case DL_CODE_HELD_BACK: break;
     }
-    if (strncmp(warning, DL_WARNING_STORAGE, strlen(DL_WARNING_STORAGE)) == 0) {
-        return OP_PROBLEM_NOT_STORED;
-    }
-    if (strncmp(warning, DL_WARNING_FAILOVER, strlen(DL_WARNING_FAILOVER)) == 0) {
-        return OP_PROBLEM_FAILED_OVER;
-    }
-    return strncmp(warning, DL_WARNING_RESTORED, strlen(DL_WARNING_RESTORED)) == 0 ? OP_PROBLEM_STATE_RESTORED
-                                                                                   : OP_PROBLEM_TRAINING_TROUBLE;
+    return OP_PROBLEM_TRAINING_TROUBLE;
 }

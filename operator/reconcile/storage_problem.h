@@ -10,7 +10,7 @@
 enum op_problem_kind op_missing_state(const struct op_pod *pod);
 
 /* Returns the kind of problem as which a syncer's warning is shown. */
-enum op_problem_kind op_warning_kind(const char *warning);
+enum op_problem_kind op_warning_kind(enum dl_warning_code code);
 
 struct op_stored_shape {        /* What a checkpoint in the bucket needs. */
     uint32_t shards, fragments; /* The fragments are 0 if they were tuned. */

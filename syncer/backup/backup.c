@@ -242,11 +242,13 @@ uint64_t sy_backup_bytes_per_week(const struct sy_backup *backup)
     return status.bytes_per_week;
 }
 
-const char *sy_backup_warning(struct sy_backup *backup)
+const char *sy_backup_warning(struct sy_backup *backup, enum dl_warning_code *code)
 {
     char path[SY_CATALOG_PATH_MAX];
     struct sy_uploader_status status;
+    *code = DL_CODE_NONE;
     if (backup != NULL && backup->is_disk_short) {
+        *code = backup->has_bucket ? DL_CODE_UPLOAD : DL_CODE_OTHER;
         return backup->has_bucket ? DL_WARNING_UPLOAD NO_ROOM : NO_ROOM;
     }
     if (backup == NULL || backup->uploader == NULL) {
@@ -255,8 +257,10 @@ const char *sy_backup_warning(struct sy_backup *backup)
     sy_uploader_status(backup->uploader, &status);
     backup->warning[0] = 0;
     if (status.error[0] != 0) {
+        *code = DL_CODE_UPLOAD;
         snprintf(backup->warning, sizeof backup->warning, DL_WARNING_UPLOAD "%s", status.error);
     } else if (backup->restored != 0 && dl_now_ns() - backup->started_ns < RESTORE_SHOWN_NS) {
+        *code = DL_CODE_RESTORED;
         snprintf(backup->warning, sizeof backup->warning,
                  DL_WARNING_RESTORED "shard %u had no state and resumed from %s", backup->options.shard,
                  sy_catalog_folder(backup->restored, path));

@@ -6,6 +6,7 @@
 #define SY_BACKUP_BACKUP_H
 
 #include "common/spec/spec.h"
+#include "common/status/warning_code.h"
 #include "common/storage_notices.h"
 #include "common/text/metrics.h"
 #include "syncer/store/retention.h"
@@ -65,7 +66,7 @@ uint64_t sy_backup_listings(const struct sy_backup *backup); /* See struct sy_up
 void sy_backup_set_due(struct sy_backup *backup, int64_t due_ns);
 uint64_t sy_backup_bytes_per_week(const struct sy_backup *backup); /* See struct sy_uploader_status. */
 /* Returns the warning for /status, or "". It is valid until the next call. */
-const char *sy_backup_warning(struct sy_backup *backup);
+const char *sy_backup_warning(struct sy_backup *backup, enum dl_warning_code *code);
 /* Returns the last upload's error or "", valid until the next call of either function, and the newest complete
  * checkpoint in the bucket. NULL: there is no bucket. */
 const char *sy_backup_progress(struct sy_backup *backup, uint64_t *complete);

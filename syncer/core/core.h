@@ -425,6 +425,7 @@ struct sy_core_view {
     char message[DL_WIRE_TEXT_MAX];       /* For people: "0/1 learners". */
     char warning[DL_WIRE_TEXT_MAX];       /* What is wrong although the job goes on; empty: nothing. */
     char model_warning[DL_WIRE_TEXT_MAX]; /* What is wrong with the training, whatever `warning` says. */
+    bool has_stopped;                     /* The warning says that no learner moves this shard's fragments. */
     const char *degraded;                 /* DL_DEGRADED_* if the warning means that training is lost; else NULL. */
     enum dl_stop_result stop_result;      /* In SY_ENDED. */
     uint32_t connected, wanted;           /* Learners. */

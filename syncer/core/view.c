@@ -224,7 +224,7 @@ static void describe_training(const struct sy_core *core, char *text, size_t siz
 }
 
 /* Describes what is wrong although the training goes on. Returns sy_core_view.degraded. */
-static const char *describe_trouble(const struct sy_core *core, char *text, size_t size)
+static const char *describe_trouble(const struct sy_core *core, char *text, size_t size, bool *has_stopped)
 {
     bool has_failed = core->shard.phase == SY_ENDED && core->shard.stop_result == DL_STOP_FAILED;
     bool gives_nan = !core->stall.is_reported && sy_nans_spoil_result(&core->losses.nans);
@@ -242,6 +242,7 @@ static const char *describe_trouble(const struct sy_core *core, char *text, size
         snprintf(text, size,
                  DL_WARNING_STOPPED ", so the budget is spent on nothing: check the learners' logs for "
                                     "gradients that are not finite, and their learning rate");
+        *has_stopped = true;
         return core->shard.spec->syncer.shards == 1 ? DL_DEGRADED_STALLED : NULL;
     }
     char shortfall[DL_WIRE_TEXT_MAX];
@@ -320,7 +321,7 @@ void sy_core_view(const struct sy_core *core, int64_t now_ns, struct sy_core_vie
     if (delay != NULL) {
         snprintf(view->warning, sizeof view->warning, "%s", delay);
     } else {
-        view->degraded = describe_trouble(core, view->warning, sizeof view->warning);
+        view->degraded = describe_trouble(core, view->warning, sizeof view->warning, &view->has_stopped);
         sy_batches_warning(&core->batches, view->warning, sizeof view->warning);
     }
     if (sy_core_is_degraded(view, DL_DEGRADED_WORSE)) {

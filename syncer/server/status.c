@@ -210,26 +210,40 @@ static bool is_stalled(const struct sy_core_view *view)
     return sy_core_is_degraded(view, DL_DEGRADED_STALLED);
 }
 
-void sy_status_warning(const struct sy_core_view *view, const char *other, const char *failover,
-                       char out[DL_STATUS_WARNING_MAX])
+enum dl_warning_code sy_status_warning(const struct sy_core_view *view, const char *other,
+                                       enum dl_warning_code other_code, const char *failover,
+                                       char out[DL_STATUS_WARNING_MAX])
 {
     const char *trouble = view->warning[0] != 0 ? view->warning : other;
     const char *first = is_stalled(view) ? trouble : failover, *second = is_stalled(view) ? failover : trouble;
     snprintf(out, DL_STATUS_WARNING_MAX, "%s%s%s", first, first[0] != 0 && second[0] != 0 ? "; " : "", second);
+    if (failover[0] != 0 && !is_stalled(view)) {
+        return DL_CODE_FAILOVER;
+    }
+    return view->has_stopped ? DL_CODE_STOPPED : view->warning[0] != 0 ? DL_CODE_OTHER : other_code;
 }
 
-static const char *other_warning(const struct sy_server *server)
+static const char *artifacts_warning(const struct sy_server *server, enum dl_warning_code *code)
 {
-    bool is_refusing = server->conns->refusal[0] != 0 && server->now_ns - server->conns->refusal_ns < REFUSAL_SHOWN_NS;
-    const char *warning = is_refusing ? server->conns->refusal : sy_backup_warning(server->options->backup);
-    return warning[0] != 0 ? warning : sy_artifacts_warning(server);
+    const char *warning = sy_artifacts_warning(server);
+    *code = warning[0] != 0 ? DL_CODE_STORAGE : DL_CODE_NONE;
+    return warning;
 }
 
-static const char *storage_warning(const struct sy_server *server)
+static const char *other_warning(const struct sy_server *server, enum dl_warning_code *code)
 {
-    const char *warning = sy_backup_warning(server->options->backup);
-    bool is_trouble = warning[0] != 0 && strncmp(warning, DL_WARNING_RESTORED, strlen(DL_WARNING_RESTORED)) != 0;
-    return is_trouble ? warning : sy_artifacts_warning(server);
+    if (server->conns->refusal[0] != 0 && server->now_ns - server->conns->refusal_ns < REFUSAL_SHOWN_NS) {
+        *code = DL_CODE_OTHER;
+        return server->conns->refusal;
+    }
+    const char *warning = sy_backup_warning(server->options->backup, code);
+    return *code != DL_CODE_NONE ? warning : artifacts_warning(server, code);
+}
+
+static const char *storage_warning(const struct sy_server *server, enum dl_warning_code *code)
+{
+    const char *warning = sy_backup_warning(server->options->backup, code);
+    return *code != DL_CODE_NONE && *code != DL_CODE_RESTORED ? warning : artifacts_warning(server, code);
 }
 
 static void write_dissent(const struct sy_server *server, char out[DL_STATUS_WARNING_MAX])
@@ -246,26 +260,36 @@ static void write_dissent(const struct sy_server *server, char out[DL_STATUS_WAR
 }
 
 /* No lasting warning may hide the one about a site, which may also explain it. A failover or a stall is more urgent. */
-static void write_warning(const struct sy_server *server, const struct sy_core_view *view,
-                          char out[DL_STATUS_WARNING_MAX])
+static enum dl_warning_code write_warning(const struct sy_server *server, const struct sy_core_view *view,
+                                          char out[DL_STATUS_WARNING_MAX])
 {
     char text[DL_WIRE_TEXT_MAX], rest[DL_STATUS_WARNING_MAX];
     const char *failover = sy_takeover_warning(server);
     const char *site = failover[0] == 0 && !is_stalled(view) ? sy_sites_warning(server, text) : "";
-    sy_status_warning(view, other_warning(server), failover, rest);
+    enum dl_warning_code code;
+    const char *other = other_warning(server, &code);
+    code = sy_status_warning(view, other, code, failover, rest);
     const char *separator = site[0] != 0 && rest[0] != 0 ? "; " : "";
     int room = DL_STATUS_WARNING_MAX - 1 - (int)(strlen(site) + strlen(separator));
     (void)!snprintf(out, DL_STATUS_WARNING_MAX, "%s%s%.*s", site, separator, room, rest);
-    if (out[0] == 0) {
-        sy_server_data_warning(server, out, DL_STATUS_WARNING_MAX);
+    if (out[0] != 0) {
+        return site[0] != 0 ? DL_CODE_OTHER : code;
     }
+    sy_server_data_warning(server, out, DL_STATUS_WARNING_MAX);
+    code = DL_CODE_OTHER;
     if (out[0] == 0) {
         write_dissent(server, out);
+        code = DL_CODE_DISSENT;
     }
     if (out[0] == 0) {
         snprintf(out, DL_STATUS_WARNING_MAX, "%s", sy_sites_traffic_warning(server, text));
+        code = DL_CODE_OTHER;
     }
-    sy_core_limit_warning(server->core, out, DL_STATUS_WARNING_MAX);
+    if (out[0] == 0) {
+        sy_core_limit_warning(server->core, out, DL_STATUS_WARNING_MAX);
+        code = DL_CODE_HELD_BACK;
+    }
+    return out[0] != 0 ? code : DL_CODE_NONE;
 }
 
 bool sy_status_gather(const struct sy_server *server, struct dl_job_status *status)
@@ -276,9 +300,9 @@ bool sy_status_gather(const struct sy_server *server, struct dl_job_status *stat
     SET_TEXT(status->job, server->spec->name);
     SET_TEXT(status->version, DL_VERSION);
     SET_TEXT(status->message, view.message);
-    write_warning(server, &view, status->warning);
+    status->warning_code = write_warning(server, &view, status->warning);
     SET_TEXT(status->model_warning, view.model_warning);
-    SET_TEXT(status->storage_warning, storage_warning(server));
+    SET_TEXT(status->storage_warning, storage_warning(server, &status->storage_warning_code));
     sy_checkpoints_status(server, status);
     SET_TEXT(status->degraded, view.degraded != NULL ? view.degraded : "");
     snprintf(status->roll_back_to, sizeof status->roll_back_to, "%.*s", DL_STATUS_WORD_MAX - 1, view.roll_back_to);

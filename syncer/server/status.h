@@ -7,8 +7,9 @@
 
 /* Writes the status's warning: the core's or else `other`, together with the notice of a failover; each may be empty.
  * The operator names the problem by the first words, so that notice leads unless merging has stopped. */
-void sy_status_warning(const struct sy_core_view *view, const char *other, const char *failover,
-                       char out[DL_STATUS_WARNING_MAX]);
+enum dl_warning_code sy_status_warning(const struct sy_core_view *view, const char *other,
+                                       enum dl_warning_code other_code, const char *failover,
+                                       char out[DL_STATUS_WARNING_MAX]);
 
 /* False: no memory. Otherwise the caller releases `status`. */
 bool sy_status_gather(const struct sy_server *server, struct dl_job_status *status);

@@ -98,6 +98,7 @@ def test_two_shards_survive_an_outage_and_the_loss_of_their_volumes(build):
         train(e)
         s3.stop()
         e.wait(lambda: "checkpoint upload failed" in e.status()["warning"], 60, "the warning")
+        check(e.status()["warningCode"] == e.status()["storageWarningCode"] == "upload", e.status())
         train(e)
         s3.start()
         e.wait(lambda: holds_only(made) and "warning" not in e.status(), 60, "the upload after the outage")

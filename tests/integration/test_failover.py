@@ -143,6 +143,7 @@ def test_a_replacement_continues_and_the_old_syncer_is_fenced(build: str) -> Non
         check(query(job.volume, first_loss) == query(e.folder / "state-0", first_loss) > 0,
               "the replacement judges divergence from another first loss")
         check(after["warning"].startswith("failed over") and "counters" not in after["warning"], after["warning"])
+        check(after["warningCode"] == "failover", after["warningCode"])
         check(after["failover"]["fromLearners"] and not before["failover"]["fromLearners"], f"{after['failover']}")
         check(after["failover"]["term"] == 1 and after["fragments"][0]["version"] > VERSION_GAP, f"{after}")
         check(before["tokens"] < after["tokens"] and before["data"]["positions"] <= after["data"]["positions"],

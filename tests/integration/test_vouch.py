@@ -79,6 +79,7 @@ def test_own_learners_are_merged_also_in_a_stored_job(build):
         home.listen(*PROGRAM, "oppose=3")
         wait(lambda: MERGING in home.read("run.out"), 60, "the warning on the terminal")
         await_warning(home, f"{MERGING} 3")
+        check(home.status()["warningCode"] == "dissent", home.status())
         check(refusals(home) == [0], refusals(home))
         stop(home)
         # Schema 11 has the same tables.

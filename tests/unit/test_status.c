@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "common/mem.h"
 #include "common/merged_share.h"
 #include "common/status/status.h"
 #include "tests/unit/unit.h"
@@ -223,7 +224,7 @@ static void test_combine_rules_in_any_order(void)
 /* One shard may hold only frozen layers. */
 static void test_training_has_stopped_only_if_all_shards_say_so(void)
 {
-    struct dl_job_status stopped = {.warning = DL_WARNING_STOPPED}, quiet = {0};
+    struct dl_job_status stopped = {.warning = DL_WARNING_STOPPED, .warning_code = DL_CODE_STOPPED}, quiet = {0};
     struct dl_job_status all[] = {combined(&stopped, &quiet), combined(&quiet, &stopped), combined(&stopped, &stopped)};
     for (size_t i = 0; i < 3; i++) {
         CU_ASSERT_STRING_EQUAL(all[i].warning, i < 2 ? "" : DL_WARNING_STOPPED);
@@ -234,11 +235,36 @@ static void test_training_has_stopped_only_if_all_shards_say_so(void)
 
 static void test_dissent_hides_no_warning_of_another_shard(void)
 {
-    struct dl_job_status dissent = {.warning = DL_WARNING_DISSENT}, failed = {.warning = "upload failed"}, quiet = {0};
+    struct dl_job_status dissent = {.warning = DL_WARNING_DISSENT, .warning_code = DL_CODE_DISSENT},
+                         failed = {.warning = "upload failed", .warning_code = DL_CODE_UPLOAD}, quiet = {0};
     struct dl_job_status all[] = {combined(&dissent, &failed), combined(&failed, &dissent), combined(&dissent, &quiet)};
     for (size_t i = 0; i < 3; i++) {
         CU_ASSERT_STRING_EQUAL(all[i].warning, i < 2 ? failed.warning : dissent.warning);
+        CU_ASSERT_EQUAL(all[i].warning_code, i < 2 ? DL_CODE_UPLOAD : DL_CODE_DISSENT);
         dl_status_release(&all[i]);
+    }
+}
+
+static void test_a_warnings_text_counts_only_without_a_code(void)
+{
+    static const struct {
+        const char *members;
+        enum dl_warning_code code, storage_code;
+    } rows[] = {
+        {"\"warning\":\"other words\",\"warningCode\":\"upload\"", DL_CODE_UPLOAD, DL_CODE_NONE},
+        {"\"warning\":\"failed over: was refused\",\"warningCode\":\"other\"", DL_CODE_OTHER, DL_CODE_NONE},
+        {"\"warning\":\"failed over: x\",\"storageWarning\":\"job storage: y\"", DL_CODE_FAILOVER, DL_CODE_STORAGE},
+        {"\"warning\":\"x\",\"warningCode\":\"ofALaterRelease\"", DL_CODE_OTHER, DL_CODE_NONE},
+    };
+    for (size_t i = 0; i < DL_COUNT_OF(rows); i++) {
+        char text[256];
+        struct dl_err why;
+        struct dl_job_status status;
+        dl_status_init(&status);
+        int size = snprintf(text, sizeof text, "{\"phase\":\"Training\",%s}", rows[i].members);
+        CU_ASSERT_EQUAL_FATAL(dl_status_parse(text, (size_t)size, &status, &why), DL_OK);
+        CU_ASSERT(status.warning_code == rows[i].code && status.storage_warning_code == rows[i].storage_code);
+        dl_status_release(&status);
     }
 }
 
@@ -384,4 +410,5 @@ UNIT_MAIN("status", {"JSON keeps integers exact", test_json_keeps_integers_exact
           {"a shard that does not answer", test_combine_with_a_shard_that_does_not_answer},
           {"one shard is itself", test_one_shard_is_itself_and_round_trips},
           {"a shard and the job write their own members", test_a_shard_and_the_job_write_their_own_members},
-          {"a process that came back", test_a_process_that_came_back_is_listed_once})
+          {"a process that came back", test_a_process_that_came_back_is_listed_once},
+          {"a warning's text counts only without a code", test_a_warnings_text_counts_only_without_a_code})
