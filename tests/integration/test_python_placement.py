@@ -5,6 +5,7 @@ import ctypes
 import functools
 import os
 import random
+import time
 from unittest import mock
 
 from lib import cuda
@@ -27,12 +28,11 @@ PARAMETERS = LAYERS * WIDTH * WIDTH
 MEMORY, USED, PINNED = (ctypes.c_uint64.in_dll(runtime, f"fake_{name}") for name in ("memory", "used", "pinned"))
 
 
-def train(dtype, room, steps=12):
+def train(dtype, room, spare=40 * PARAMETERS, steps=12):
     """Train with steps that leave `room(step)` bytes per parameter of the device. Return where the copies were after
     each step, and the pinned bytes per parameter at the end."""
     model = torch.nn.ParameterList([torch.zeros(WIDTH, WIDTH, dtype=dtype, device="cuda") for _ in range(LAYERS)])
     optimizer, places = torch.optim.SGD(model.parameters(), 1.0), []
-    spare = 32 * PARAMETERS
     MEMORY.value = USED.value + spare
     with diloco.Learner(model, optimizer=optimizer) as learner:
         for step in range(steps):
@@ -72,6 +72,34 @@ def test_the_copies_make_room_when_the_script_grows(build):
         rooms = [16] * 5 + [growth, 2, 2] + [16] * 4
         places, _ = in_job(build, functools.partial(train, torch.float32, rooms.__getitem__))
         check(places == ["host"] + ["device"] * 4 + ["host"] * 7, f"{growth}: {places}")
+
+
+def test_large_copies_leave_room_for_a_sudden_peak(build):
+    rooms = [16] * 8 + [2] * 4
+    places, _ = in_job(build, functools.partial(train, torch.float32, rooms.__getitem__, 20 * PARAMETERS))
+    check(set(places) == {"host"}, f"{places}")
+
+
+def test_an_evaluator_uses_the_room_that_it_leaves(build):
+    def evaluate():
+        evaluator, places = diloco.Evaluator(torch.nn.Linear(8, 8).cuda()), []
+        while len(places) < 3 and evaluator.wait():
+            evaluator.report(1.0)
+            places.append(evaluator._exchange.placement.on_device)
+        return places
+
+    def learn():
+        model = torch.nn.Linear(8, 8)
+        with diloco.Learner(model) as learner:
+            while learner.step(tokens=1):
+                model.bias.detach().add_(1e-3)
+                time.sleep(0.01)
+
+    with Job(build, learners=1) as job:
+        job.fork_learner("learner", 0, learn)
+        job.until(lambda: job.status()["round"] > 0, "a round")
+        job.fork_learner("evaluator", -1, evaluate)
+        check(job.result("evaluator.0") == [False, True, True], job.result("evaluator.0"))
 
 
 def test_the_copies_begin_on_the_device_if_the_host_is_short(build):
@@ -133,5 +161,6 @@ def test_offloaded_weights_keep_their_copies_off_the_device(build):
 if __name__ == "__main__":
     main([test_the_place_of_the_copies_changes_no_bit, test_a_script_that_fills_the_device_fits_in_a_job,
           test_the_copies_use_the_room_that_the_script_leaves, test_the_copies_make_room_when_the_script_grows,
+          test_large_copies_leave_room_for_a_sudden_peak, test_an_evaluator_uses_the_room_that_it_leaves,
           test_the_copies_begin_on_the_device_if_the_host_is_short,
           test_offloaded_weights_keep_their_copies_off_the_device])

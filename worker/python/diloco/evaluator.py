@@ -1,6 +1,8 @@
 """An evaluator in the user's own code: follows the ensemble's parameters and reports their validation loss."""
 from __future__ import annotations
 
+from typing import Any
+
 from ._core import library
 from ._core.evaluator import BaseEvaluator
 from ._model import stages
@@ -23,3 +25,9 @@ class Evaluator(BaseEvaluator, Member):
         model = with_extra(stages.as_module(model), extra) if library.in_job() else model
         super().__init__(model, library.EVALUATOR, group=group, masters=masters, buffers=buffers, embeddings=embeddings,
                          bounds=bounds)
+
+    def report(self, loss: Any, sequences: int = 1) -> None:
+        """Reports the validation loss of the parameters as they are now, measured on so many sequences."""
+        super().report(loss, sequences)
+        if self.in_job and self.ended is None and not self._exchange.is_closed:
+            self._exchange.end_step()

@@ -38,6 +38,7 @@ class Device:
 
     def __init__(self, device: torch.device) -> None:
         self.device, self.is_host = device, device.type == "cpu"
+        self.size = 0  # The bytes of its memory, if they are known.
         self._buffers: list[_Buffer] = []
         self.floats_max = 0  # A float32 buffer holds so many, so that it serves any fragment.
         self._ticket = 0  # Counts the asynchronous copies that have begun.
@@ -156,7 +157,7 @@ class Cuda(Device):
         self._bus, self._aside = torch.cuda.Stream(device), torch.cuda.Stream(device)
         self._slab, self._parked_count = torch.empty(0, dtype=torch.float32, device="cpu"), 0
         self._failures = self._statistics()["num_ooms"]
-        self._peak, self._left = -1, 0
+        self.size, self._peak, self._left = torch.cuda.mem_get_info(device)[1], -1, 0
 
     def parking(self, count: int, total: int) -> torch.Tensor:
         # PyTorch rounds pinned allocations up to a power of two, so fragments share slabs of such sizes.
@@ -199,8 +200,8 @@ class Cuda(Device):
         reserved = statistics["reserved_bytes"]["all"]
         if reserved["peak"] != self._peak:  # Most steps spare the call of the driver.
             self._peak = reserved["peak"]
-            free, total = torch.cuda.mem_get_info(self.device)
-            allowed = int(total * torch.cuda.get_per_process_memory_fraction(self.device))
+            free = torch.cuda.mem_get_info(self.device)[0]
+            allowed = int(self.size * torch.cuda.get_per_process_memory_fraction(self.device))
             self._left = min(free + reserved["current"], allowed) - self._peak
         return self._left, statistics["num_ooms"] > self._failures
 

@@ -2,7 +2,10 @@
 
 People choose a batch that fills the GPU, and what a step needs is not known before it has run. So the copies begin in
 host memory, and move to the GPU once the script's steps have left twice their size there. If the script later takes
-more than that margin allows, they return to the host for good. Each rank decides for itself."""
+more than that margin allows, they return to the host for good. Each rank decides for itself.
+
+Nothing can be moved in the middle of a step, and a later phase such as generation may need much more than the steps
+did. So a large base copy stays in host memory in any case."""
 from __future__ import annotations
 
 import os
@@ -10,28 +13,33 @@ import os
 from .._core.library import Error
 
 MEASURED_STEPS = 2  # An optimizer may create its state at the end of the first step.
+DEVICE_SHARE_MAX = 0.1  # Of the device's memory, for a base copy that moves there.
 MARGIN = 2  # The copies take at most half of the memory that is free without them.
 
 
 class Placement:
-    """The place of copies of `size` bytes. It only decides, and neither reads a device nor moves anything.
+    """The place of a base copy and the low bits beside it. It only decides, and neither reads a device nor moves anything.
 
     Attributes:
+        size: The bytes of both.
         on_device: Where the copies belong now.
         may_move: Whether `after_step` can still change that.
     """
 
-    def __init__(self, size: int, is_measurable: bool) -> None:
+    def __init__(self, base_size: int, low_size: int, device_size: int) -> None:
+        """`device_size` is 0 for a device whose memory cannot be measured."""
         chosen = os.environ.get("DILOCO_BASE_COPY", "")
         if chosen not in ("", "device", "host"):
             raise Error(f"DILOCO_BASE_COPY is {chosen!r}: set it to device or host, or leave it unset")
-        self.size, self.on_device, self.may_move = size, chosen == "device", is_measurable and not chosen
-        self._steps = 0
+        self.size, self.on_device = base_size + low_size, chosen == "device"
+        self.may_move = device_size > 0 and not chosen
+        self._is_large, self._steps = base_size > DEVICE_SHARE_MAX * device_size, 0
 
     def begin(self, host_share: float, device_share: float) -> None:
         """Choose the first place from the shares of the free memory that the exchange would take in each."""
         if self.may_move:
             self.on_device = host_share * MARGIN > 1 and device_share < host_share
+            self.may_move = self.on_device or not self._is_large
 
     def after_step(self, device_left: int, has_run_out: bool) -> bool:
         """Return whether the copies should move. Call `moved` if they have.

@@ -72,7 +72,7 @@ class ShardExchange(Tasks):
         self.device = devices.device_of([local(entry.tensor) for entry in weights or tensors])
         counts = [box.count for box in self.holdings.boxes[ranks.rank]]
         low_bits = sum(count for count, entry in zip(counts, tensors) if entry.is_rounded)
-        self.placement = Placement(4 * (sum(counts) + low_bits), isinstance(self.device, devices.Cuda))
+        self.placement = Placement(4 * sum(counts), 4 * low_bits, self.device.size)
         self._is_native = self.device.is_host and not self.placement.on_device
         self._kinds = kinds_of(tensors)
         self._last_pushed: _Flight | None = None
@@ -99,7 +99,7 @@ class ShardExchange(Tasks):
             yield
 
     def end_step(self) -> None:
-        """Call after the tasks of each training step."""
+        """Call after the tasks of each training step, or after each evaluation."""
         device, placement = self.device, self.placement
         if not isinstance(device, devices.Cuda):
             return
