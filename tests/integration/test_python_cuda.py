@@ -31,7 +31,7 @@ from diloco._optim.adapter import Adapter
 from diloco._optim.family import Family
 from diloco._state import state_exchange
 from diloco._state.optimizer_state import OptimizerState
-from diloco.library import APPLY, MERGED, OVERLAPS, PUSH, READ_BASE, REBASE, STAGE
+from diloco._core.library import APPLY, MERGED, OVERLAPS, PUSH, READ_BASE, REBASE, STAGE
 from diloco.shards import Box
 from lib.cuda import kernels as device_kernels
 from lib.cuda.kernels import DEFAULT_STREAMS, SIDE_STREAMS, held, runtime

@@ -23,7 +23,7 @@ from torch.utils.data import DataLoader, DistributedSampler, RandomSampler  # no
 from torchdata.stateful_dataloader import StatefulDataLoader  # noqa: E402
 
 import diloco  # noqa: E402
-from diloco import library  # noqa: E402
+from diloco._core import library  # noqa: E402
 from diloco._core.progress import Progress  # noqa: E402
 from lib.number_learner import train_on_numbers  # noqa: E402
 

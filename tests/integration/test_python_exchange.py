@@ -20,9 +20,10 @@ from lib.whole_fragment import WholeFragment, same_bits
 # isort: split
 import torch
 
-from diloco import library, parameters, ranks, shards
+from diloco import parameters, ranks, shards
+from diloco._core import library
 from diloco._exchange import codec as _codec, relay, shard_exchange, strips
-from diloco.library import APPLY, DIFFERENCE, MERGED, MIX, OVERLAPS, PUSH, READ_BASE, REBASE, RESTORE, STAGE
+from diloco._core.library import APPLY, DIFFERENCE, MERGED, MIX, OVERLAPS, PUSH, READ_BASE, REBASE, RESTORE, STAGE
 
 DEVICE = torch.device(os.environ.get("DEVICE", "cpu"))
 SHAPES = [(5,), (2000,), (9, 1024), (11, 1376), (37, 1031), (3, 5, 1100), (4, 6, 10, 30), (2, 4, 4, 1024)]

@@ -16,7 +16,7 @@ from torch.distributed import pipelining
 from torch.distributed.fsdp import FullyShardedDataParallel, ShardingStrategy
 from torch.distributed.fsdp.wrap import ModuleWrapPolicy
 
-from diloco import library
+from diloco._core import library
 
 CPU, STEPS, WORDS, WIDTH = torch.device("cpu"), 6, 40, 24
 

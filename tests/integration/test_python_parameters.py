@@ -17,7 +17,8 @@ from lib.ensemble import check, main  # noqa: E402
 from lib.torch_learner import Model  # noqa: E402
 
 import diloco  # noqa: E402
-from diloco import chance, library, optimizer, parameters, ranks  # noqa: E402
+from diloco import chance, optimizer, parameters, ranks  # noqa: E402
+from diloco._core import library  # noqa: E402
 from diloco._model import mirrors  # noqa: E402
 from diloco._state.optimizer_state import OptimizerState  # noqa: E402
 from diloco.learner import Notice  # noqa: E402

@@ -10,7 +10,8 @@ from lib.ensemble import check, main
 # isort: split
 import torch
 
-from diloco import library, parameters, shards
+from diloco import parameters, shards
+from diloco._core import library
 from diloco._exchange import orthogonal
 from diloco._optim.adapter import SILENT_STEPS_MAX, Adapter
 from diloco._optim.family import Family

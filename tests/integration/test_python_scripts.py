@@ -19,7 +19,6 @@ import numpy
 import safetensors.torch
 from torch.utils.data import DataLoader, DistributedSampler, WeightedRandomSampler
 
-from diloco import _moved
 from diloco._core.bookmarks import Bookmarks
 from diloco._data import order
 from diloco._optim.weight_copies import WeightCopies
@@ -410,15 +409,6 @@ def test_unfreezing_that_was_not_foreseen_is_an_error_at_once(build):
         check("bias is trained, but was not" in job.train(script), job.result("learner.0"))
 
 
-def test_released_import_paths(_build):
-    from diloco._stream import Stream
-
-    check(Stream is diloco.Stream, "another class")
-    root = pathlib.Path(diloco.__file__).parents[1]
-    for path in _moved.PATHS.values():
-        check(root.joinpath(*path.split(".")).with_suffix(".py").exists(), path)
-
-
 if __name__ == "__main__":
     main([test_learners_share_the_order_of_the_script, test_an_order_has_a_memory_limit,
           test_a_joiner_skips_the_earlier_passes_of_a_sampler, test_a_restart_gets_the_state_of_its_sampler,
@@ -426,5 +416,5 @@ if __name__ == "__main__":
           test_a_loader_that_is_not_read_is_an_error, test_a_schedule_free_optimizer_exports_its_average,
           test_a_joiner_gets_inner_optimizers_and_a_frozen_scheduler, test_state_outside_the_state_dict_is_reported,
           test_a_model_is_exported_by_its_own_method, test_unfreezing_that_was_not_foreseen_is_an_error_at_once,
-          test_released_import_paths, test_a_move_of_the_weights_survives_any_optimizer,
+          test_a_move_of_the_weights_survives_any_optimizer,
           test_the_search_for_copies_is_linear])

@@ -14,7 +14,8 @@ from lib.ensemble import check, main, skip, stretched
 from lib.torch_jobs import Job, diloco, refusal, shard, torch
 
 # isort: split
-from diloco import _selftest, library
+from diloco import _selftest
+from diloco._core import library
 from diloco._core import gpus
 from diloco._exchange import codec, memory
 from diloco._selftest import learners

@@ -14,7 +14,8 @@ sys.path.insert(0, str(pathlib.Path(__file__).parent))
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "worker" / "python"))
 from lib.ensemble import check, main  # noqa: E402
 
-from diloco import library, shards  # noqa: E402
+from diloco import shards  # noqa: E402
+from diloco._core import library  # noqa: E402
 
 SHAPES = [(), (1,), (7,), (4, 4), (5, 3), (1, 6), (3, 4, 5), (2, 1, 3, 4), (2, 3, 2, 2, 3)]
 

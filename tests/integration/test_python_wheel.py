@@ -12,7 +12,7 @@ sys.path.insert(0, str(pathlib.Path(__file__).parent))
 from lib.ensemble import Ensemble, check, main, stretched  # noqa: E402
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-LOOK = """import importlib.metadata, json, diloco, diloco.library as library
+LOOK = """import importlib.metadata, json, diloco, diloco._core.library as library
 print(json.dumps([importlib.metadata.version("diloco"), library.load()._name, library.shuffled(0, 5, 0, 5)]))"""
 
 

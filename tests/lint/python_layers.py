@@ -9,9 +9,9 @@ import sys
 
 # From the bottom up. A module may import from its own layer and from those before it.
 LAYERS = [
-    "_core _moved",
+    "_core",
     "_libraries",
-    "_runtime chance shards ranks holdings optimizer library tracker",
+    "_runtime chance shards ranks holdings optimizer tracker",
     "_jax jax",
     "_data data",
     "_optim",

@@ -35,7 +35,7 @@ import torch.nn.functional as F
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[3] / "worker" / "python"))
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1]))
 import diloco  # noqa: E402
-from diloco import library  # noqa: E402
+from diloco._core import library  # noqa: E402
 from lib.whole_fragment import WholeFragment, same_bits  # noqa: E402
 
 VOCABULARY, WIDTH, HIDDEN, LENGTH, BATCH = 64, 30, 50, 32, 8
@@ -132,7 +132,7 @@ class Witness:
             relay.gather = lambda codec, message, data, is_push, gather=relay.gather: (
                 gather(codec, message, data, is_push), self.pushes.update({number: (codec, data.clone())}))
         if task.kind == library.STAGE:
-            data = task.codec, library.floats(task.bytes, task.size // 4).view(torch.uint8)
+            data = task.codec, diloco.shards.floats(task.bytes, task.size // 4).view(torch.uint8)
             self.fragments[task.fragment].stage(task.flags, data, self.pushes.get(task.fragment))
         elif task.kind == library.APPLY and self.expected:
             self.fragments[task.fragment].apply(task.flags, task.alpha, self.expected)

@@ -1,7 +1,7 @@
 """The tasks of worker/link/diloco.h on whole tensors with the C codec: the reference for the per-rank exchange."""
 import torch
 
-from diloco import library
+from diloco._core import library
 from diloco._exchange import codec as _codec
 
 

@@ -1,10 +1,8 @@
 """Decoupled DiLoCo: a model trains as one of several learners, which may come and go. See `Learner`."""
 import importlib
 import importlib.util
-import sys
 from typing import TYPE_CHECKING
 
-from . import _moved
 from ._core import last_words as _last_words, loader_lengths as _loader_lengths, run_warnings as _run_warnings
 from ._core.library import Error, JobAbsent, JobFailed, Refused, in_job, log as _log
 from ._core.results import results_dir
@@ -21,7 +19,6 @@ __version__ = "0.9.0"
 __all__ = ["Error", "Evaluator", "JobAbsent", "JobFailed", "Learner", "Refused", "Sampler", "Shards", "Stream",
            "Tracker", "results_dir"]
 
-sys.meta_path.append(_moved.Finder())
 if in_job():
     _last_words.keep()
     _loader_lengths.watch()

@@ -1,6 +1,6 @@
 """Lists what the package changes for the whole process, and replaces the functions among that.
 
-docs/pytorch-reference.md has the same list. Outside a job, only `sys.meta_path` changes."""
+docs/pytorch-reference.md has the same list. Outside a job, nothing changes."""
 from __future__ import annotations
 
 import functools
@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any
 
 PATCHES = {  # With the module that says why.
-    "sys.meta_path": "_moved, loader_lengths", "sys.excepthook": "last_words",
+    "sys.meta_path": "loader_lengths", "sys.excepthook": "last_words",
     "DataLoader.__len__": "loader_lengths", "BatchSampler.__len__": "loader_lengths",
     "signal.signal": "notice, member, _trainers.driver", "os.register_at_fork": "notice",
     "BaseProcess.start": "loader_workers", "forkserver.connect_to_new_process": "loader_workers",
