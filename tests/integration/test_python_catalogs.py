@@ -108,24 +108,30 @@ class Padded(torch.nn.Module):
         super().__init__()
         self.table, self.head = torch.nn.Embedding(9, 4), torch.nn.Linear(4, 8)
         self.experts = torch.nn.Parameter(torch.ones(2, 2, 4, 4))
+        self.register_buffer("mean", torch.zeros(4))
 
     def get_output_embeddings(self):
         return self.head
 
 
 def test_a_stored_job_keeps_its_roles(build):
-    def train(**options):
+    def train(all_buffers=True, **options):
+        if not all_buffers:
+            diloco.parameters.exchanged = functools.partial(diloco.parameters.exchanged, all_buffers=False)
         with diloco.Learner(Padded(), data=False, **options) as learner:
             while learner.info.updates_total < 4:
                 learner.step(tokens=1)
 
     as_version_0_3 = {"embeddings": ["table.weight"], "experts": {}}
-    for options, heads in (({}, "2 (table.weight, head.weight)"), (as_version_0_3, "1 (table.weight)")):
+    as_version_0_1 = {**as_version_0_3, "all_buffers": False}
+    for options, heads in (({}, "2 (table.weight, head.weight)"), (as_version_0_3, "1 (table.weight)"),
+                           (as_version_0_1, "1 (table.weight)")):
         with Job(build, learners=1, **LOSSLESS) as job:
             job.train(functools.partial(train, **options), "first")
             job.train(train, "second")
             log = job.log("second.0")
             check(f"embeddings and heads: {heads}" in log and "stacks of experts: 1 (experts)" in log, log)
+            check(("buffers: 1 (mean)" in log) == (options is not as_version_0_1), log)
 
 
 def join_with(scale=1.0, text="a", kind=float):

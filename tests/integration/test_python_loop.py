@@ -14,7 +14,7 @@ from lib.torch_jobs import Job, diloco, refusal, shard, torch
 from torch.optim.lr_scheduler import CosineAnnealingLR, StepLR
 from torch.utils.data import DataLoader, DistributedSampler
 
-from diloco._core import library, loader_lengths
+from diloco._core import loader_lengths
 from diloco._core.epochs import Epochs
 from diloco._optim.adapter import Adapter
 from diloco._optim.family import Family
@@ -232,7 +232,7 @@ def test_refusals_have_a_reason_and_fields(build):
             time.sleep(0.01)
 
     def attempts():
-        library._refusal_words, found = lambda _text, words: words, []  # The syncer's own fields must suffice.
+        found = []
         for arguments in ((5, 10), (4, 11)):
             try:
                 join(*arguments)
@@ -244,9 +244,6 @@ def test_refusals_have_a_reason_and_fields(build):
         job.train(train)
         found = job.train(attempts, "second")
         check(found == [["tensors", None], ["data", "10"]], f"{found}")
-    text = "shard 0 refused this learner: other data than the job's: order torch1, here none; seed none, here 0; put"
-    old = diloco.Refused(text, library._refusal_words(text, "code=9"))
-    check((old.reason, old.fields) == ("data", {"order": "torch1", "seed": "none"}), old.words)
 
 
 def test_bad_state_is_an_error_and_finishing_alone_no_warning(build):

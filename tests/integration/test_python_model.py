@@ -155,7 +155,8 @@ def test_tensors_that_change_outside_the_exchange(build):
 def test_a_job_that_began_without_buffers(build):
     """It has the layout of version 0.1. A learner with default settings joins it, and completes the export."""
     def without():
-        os.environ.update(DILOCO_BUFFERS="named", DILOCO_RUN="")
+        os.environ["DILOCO_RUN"] = ""
+        diloco.parameters.exchanged = functools.partial(diloco.parameters.exchanged, all_buffers=False)
         fit(normalized(), regression)
 
     with Job(build) as job:

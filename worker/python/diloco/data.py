@@ -197,12 +197,9 @@ class Sampler(torch.utils.data.Sampler):
 
     def _adopt_content(self, differences, gather):
         """Takes the job's words for data that differ from its own only by rounding. Returns whether it has."""
-        if "near" not in differences or self._job_content:
+        if "near" not in differences or "content" not in differences or self._job_content:
             return False
-        content, _, near = gather(self._content())[0].partition(" near=")
-        if "content" not in differences and differences["near"] == "none":  # Older syncers need every word to match.
-            self._job_content = content
-        elif "content" in differences and fingerprint.differ_by_rounding(near, differences["near"]):
+        if fingerprint.differ_by_rounding(gather(self._content())[0].partition(" near=")[2], differences["near"]):
             self._job_content = f" content={differences['content']} near={differences['near']}"
         return bool(self._job_content)
 

@@ -6,7 +6,7 @@ import functools
 import torch
 
 from . import parameters
-from ._core import job, library, transport
+from ._core import library, transport
 from ._core.member import BaseMember
 from ._exchange import devices, memory
 from ._exchange.shard_exchange import ShardExchange, reshard
@@ -61,7 +61,7 @@ class Member(BaseMember):
         choose = functools.partial(parameters.exchanged, model, in_place=in_place, ranks=self.ranks, **which)
         try:
             with on_host(), self._owner.in_groups():
-                tensors = choose(all_buffers=job.exchanges_buffers())
+                tensors = choose()
                 stages.check_pipeline(model, {id(entry.in_model): entry.name for entry in tensors}, self.ranks)
                 self._has_stages = self.ranks.any(any(entry.is_absent for entry in tensors))
                 self._exchange = ShardExchange(tensors, self.ranks, self._sharded, self._copies)
@@ -74,7 +74,7 @@ class Member(BaseMember):
                     data.add_state(self._state.registry)
                 memory.check(self._exchange, self.ranks)
                 with self._copies.following((entry.in_model for entry in tensors), self._state and self._state.has_received):
-                    self._join_any_roles(functools.partial(self._join, model, role, data, tokenizer), choose)
+                    self._join_any_layout(functools.partial(self._join, model, role, data, tokenizer), choose)
                     if is_learner:
                         self._begin_state()
                 self._copies.resume()
@@ -93,45 +93,40 @@ class Member(BaseMember):
             self._exchange.has_written = False
             self._owner.publish()
 
-    def _join_any_roles(self, join, choose):
-        """A job keeps the roles that it began with, and up to version 0.3 some heads passed for ordinary matrices."""
-        try:
-            self._join_any_version(join, choose)
-        except library.Refused as refusal:
-            if refusal.reason != "tensors":
-                raise
-            choose = functools.partial(choose, asks_model=False)
-            earlier = choose(all_buffers=job.exchanges_buffers())
-            if sum(entry.is_embedding for entry in earlier) == sum(entry.is_embedding for entry in self._exchange.tensors):
-                raise
-            self._close_link()
-            self._exchange = ShardExchange(earlier, self.ranks, self._sharded, self._copies)
-            try:
-                self._join_any_version(join, choose)
-            except library.Refused as second:
-                raise (refusal if second.reason == "tensors" else second) from None
+    def _layouts(self, choose):
+        """Yield the tensors that a stored job may have, today's first. A job keeps the layout that it began with:
+        version 0.1 exchanged no buffers, and up to version 0.3 some heads passed for ordinary matrices."""
+        own = self._exchange.tensors
+        has_buffers = any(entry.is_buffer for entry in own)
+        yield own
+        if has_buffers:
+            yield choose(all_buffers=False)
+        earlier = choose(asks_model=False)
+        if sum(entry.is_embedding for entry in earlier) != sum(entry.is_embedding for entry in own):
+            yield earlier
+            if has_buffers:
+                yield choose(asks_model=False, all_buffers=False)
 
-    def _join_any_version(self, join, choose):
-        """A job that began with version 0.1 has no buffers in its layout, and a syncer of that version takes no model
-        description. Only a refusal shows either, so the second attempt leaves out what was refused."""
-        try:
-            join(describes=True)
-        except library.Refused as refusal:
-            has_buffers = any(entry.is_buffer for entry in self._exchange.tensors)
-            is_old_syncer = refusal.reason == "table"
-            if not is_old_syncer and not (has_buffers and refusal.reason == "tensors"):
-                raise
-            self._close_link()
-            self._exchange = ShardExchange(choose(all_buffers=False), self.ranks, self._sharded, self._copies)
+    def _join_any_layout(self, join, choose):
+        """Only a refusal shows that the job has another layout. If none fits, the first refusal is raised."""
+        first = None
+        for tensors in self._layouts(choose):
+            if first is not None:
+                self._close_link()
+                self._exchange = ShardExchange(tensors, self.ranks, self._sharded, self._copies)
             try:
-                join(describes=not is_old_syncer)
-            except library.Refused as second:
-                raise (second if is_old_syncer or second.reason != "tensors" else refusal) from None
+                join()
+                return
+            except library.Refused as refusal:
+                if refusal.reason != "tensors":
+                    raise
+                first = first or refusal.with_traceback(None)  # Its frames would keep the refused tensors alive.
+        raise first
 
-    def _join(self, model, role, data, tokenizer, describes):
+    def _join(self, model, role, data, tokenizer):
         tensors, described = self._exchange.tensors, b""
         self._unexchanged, self._masks = Unexchanged(model, tensors, self.ranks), watch_masks(tensors)
-        if role == library.LEARNER and describes:
+        if role == library.LEARNER:
             self._description = Description(model, tensors, tokenizer, self.ranks)
             described = self._description.limited()  # libdiloco borrows it until the join returns.
         else:
@@ -144,4 +139,4 @@ class Member(BaseMember):
             if data is None or not data.adopt(refusal.fields):
                 raise
             self._close_link()
-            self._join(model, role, data, tokenizer, describes)
+            self._join(model, role, data, tokenizer)

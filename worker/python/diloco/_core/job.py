@@ -56,22 +56,6 @@ def require_tokens(callback: str, settings: dict[str, Any]) -> None:
                     f"diloco.{callback}(tokens=lambda batch: len(batch['labels']))")
 
 
-def exchanges_buffers() -> bool:
-    """Return whether all persistent buffers are exchanged, and not only those that the script names."""
-    value = os.environ.get("DILOCO_BUFFERS") or "all"
-    if value not in ("all", "named"):
-        raise Error(f"DILOCO_BUFFERS is {value!r}: set it to all or named")
-    return value == "all"
-
-
-def admits_older_packages() -> bool:
-    """Return whether the data must be numbered as in version 0.1.0, so that its learners can join."""
-    value = os.environ.get("DILOCO_LEDGER", "")
-    if value not in ("", "0.1"):
-        raise Error(f"DILOCO_LEDGER is {value!r}: set it to 0.1, or unset it")
-    return bool(value)
-
-
 def run_state_folder() -> pathlib.Path | None:
     """Return the folder that holds the syncers' state folders under `diloco run`."""
     run = os.environ.get("DILOCO_RUN")

@@ -39,8 +39,7 @@ class Error(RuntimeError):
 class Refused(Error):
     """The syncer does not take this learner: another job, other tensors, a wrong token. Do not try again.
 
-    reason  "tensors", "frozen" or "data" if those differ from the job's, "table" if the syncer cannot read the
-            description of the model, else ""
+    reason  "tensors", "frozen" or "data" if those differ from the job's, else ""
     fields  with "data", the job's value of each property that differs, or "none" if it has none"""
     code = -3
 
@@ -49,16 +48,6 @@ class Refused(Error):
         self.words, self.fields = words, dict(word.partition("=")[::2] for word in words.split())
         self.fields.pop("code", None)
         self.reason = self.fields.pop("reason", "")
-
-
-def _refusal_words(text: str, words: str) -> str:
-    """Complete the answer of an older syncer, which gives its reason only in English."""
-    if "reason=" in words:
-        return words
-    if differences := text.partition("other data than the job's: ")[2]:
-        pairs = re.findall(r"(\S+) (\S+), here ", differences) + [("content", "other")] * ("other content" in text)
-        return " ".join([words, "reason=data", *map("=".join, pairs)])
-    return words + (" reason=table" if "tensor table" in text else " reason=tensors" if "tensor" in text else "")
 
 
 class JobFailed(Error):
@@ -345,7 +334,7 @@ class Link:
         if result == Refused.code:
             words = ctypes.create_string_buffer(REFUSAL_MAX)
             self.library.diloco_refusal(self.handle, words, len(words), ErrorText())
-            raise Refused(self.text(), _refusal_words(self.text(), words.value.decode(errors="replace")))
+            raise Refused(self.text(), words.value.decode(errors="replace"))
         if result < 0:
             raise ERRORS.get(result, Error)(self.text())
         return result

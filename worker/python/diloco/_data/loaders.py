@@ -13,7 +13,7 @@ from torch.utils.data import BatchSampler, DistributedSampler, IterableDataset, 
 
 from .. import chance
 from .._core import loader_lengths
-from .._core.job import admits_older_packages, planned_learners
+from .._core.job import planned_learners
 from .._core.library import Error
 from .._core.resumable import has_state, override as override
 from .._libraries import pytorch, torchdata
@@ -192,7 +192,7 @@ class SamplerSlot:
         is_any_shuffle = isinstance(order, JobOrder) and order.is_shuffle
         is_shuffle = type(sampler) is RandomSampler and _is_permutation(sampler, items)
         # Several learners take turns in no fixed order anyway. The job's shuffle lets them differ in seeds and ranks.
-        learners = 2 if admits_older_packages() else planned_learners()
+        learners = planned_learners()
         if learners > 1 and (is_shuffle or isinstance(order, TorchOrder)):
             order, is_any_shuffle = JobOrder(items, 0), True
         is_cut = limit is not None and order is not None and limit < len(sampler)

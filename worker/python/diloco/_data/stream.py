@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Any
 import torch
 
 from .. import chance
-from .._core.job import admits_older_packages
 from .._core.resumable import BaseShards, clone
 from .._core.stream import BOOKMARK_STEPS, BaseStream, Batch
 from ..ranks import Ranks
@@ -87,9 +86,6 @@ class Stream(BaseStream):
         self._ranks = None if self.only_leader_reads or ranks.size == 1 else ranks
         self._reads = ranks.is_leader or not self.only_leader_reads
         if not self._reads:
-            return
-        if admits_older_packages():
-            self._count_batches("DILOCO_LEDGER=0.1 is set")
             return
         try:
             self._survey = survey(self._parts, self._ranks, data_parallel, self._seed)
