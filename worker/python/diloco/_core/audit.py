@@ -7,7 +7,6 @@ from __future__ import annotations
 import atexit
 import collections
 import contextlib
-import fcntl
 import functools
 import hashlib
 import math
@@ -22,6 +21,7 @@ from typing import Any
 
 from . import job
 from .library import log
+from .locks import locked
 
 RATE_REPORTS, RATE_SECONDS = 200, 60.0  # Reports over the job's budget, and the longest time between two.
 DATA_REPORTS = 50
@@ -226,8 +226,7 @@ class Audit:
         files = dict.fromkeys(self._recent)
         if not files:
             return
-        with contextlib.suppress(OSError, ValueError), open(list_path, "a+") as listed:
-            fcntl.flock(listed, fcntl.LOCK_EX)
+        with contextlib.suppress(OSError, ValueError), locked(list_path, "a+") as listed:
             listed.seek(0)
             text = listed.read(EXIT_BYTES_MAX)
             if len(text) < EXIT_BYTES_MAX:

@@ -2,7 +2,6 @@
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import json
 import os
 import pathlib
@@ -10,6 +9,7 @@ from collections.abc import Iterator
 from typing import Any, BinaryIO
 
 from .library import Error
+from .locks import locked
 
 
 def _flatten(section: dict[str, Any], prefix: str) -> Iterator[tuple[str, Any]]:
@@ -73,9 +73,9 @@ def replacing(path: pathlib.Path) -> Iterator[BinaryIO | None]:
     """Open a file that atomically replaces `path` when the block ends; None while another learner is writing it."""
     path.parent.mkdir(parents=True, exist_ok=True)
     partial = path.with_name(path.name + ".partial")
-    with open(path.with_name(path.name + ".lock"), "wb") as lock:
+    with contextlib.ExitStack() as turn:
         try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            turn.enter_context(locked(path.with_name(path.name + ".lock"), "wb", waits=False))
         except BlockingIOError:
             yield None
             return

@@ -6,13 +6,14 @@ from __future__ import annotations
 
 import collections
 import contextlib
-import fcntl
 import logging
 import os
 import re
 import threading
 import time
 from collections.abc import Callable
+
+from .locks import locked
 
 _FILE_BYTES_MAX = 16384
 _TEXT_BYTES_MAX = 639  # As in diloco_warn.
@@ -76,8 +77,7 @@ def _shorten(text: bytes) -> bytes:
 
 
 def _append(run: str, line: bytes) -> None:
-    with contextlib.suppress(OSError), open(os.path.join(run, "logs", "warnings.txt"), "a+b") as file:
-        fcntl.flock(file, fcntl.LOCK_EX)
+    with contextlib.suppress(OSError), locked(os.path.join(run, "logs", "warnings.txt"), "a+b") as file:
         file.seek(0)
         written = file.read(_FILE_BYTES_MAX)
         if line not in written and len(written) + len(line) <= _FILE_BYTES_MAX:

@@ -5,7 +5,6 @@ file of that name would open `final` with random weights, so it gets the folder 
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import hashlib
 import itertools
 import json
@@ -21,6 +20,7 @@ from typing import Any
 import torch
 
 from .._core.library import log
+from .._core.locks import locked
 from .._data.loaders import is_a
 from .._libraries.pytorch import is_flattened
 from .._optim.masters import parts_of
@@ -94,8 +94,7 @@ def move_files(draft: pathlib.Path, folder: pathlib.Path) -> None:
     """Put saved files in place, each when it is complete. Files that were edited after an earlier stage of the run are
     treated as syncer/export/files.h describes."""
     folder.mkdir(parents=True, exist_ok=True)
-    with open(folder / _SAVED_LIST, "a+") as listing:
-        fcntl.flock(listing, fcntl.LOCK_EX)  # All learners save at the same time.
+    with locked(folder / _SAVED_LIST, "a+") as listing:  # All learners save at the same time.
         saved, exported = _checksums(folder / _SAVED_LIST), _checksums(folder / _EXPORTED_LIST)
         for path in sorted(draft.rglob("*")):
             name = path.relative_to(draft).as_posix()
