@@ -205,19 +205,18 @@ def test_an_epoch_that_is_left_early_is_repeated_and_none_is_skipped(_build):
     check(list(epochs.batches(lambda: "ab")) == ["a", "b"], "a loop without steps does not get one pass")
 
 
-def test_a_late_joiner_keeps_its_rate_under_a_step_scale(_build):
+def test_a_late_joiner_keeps_its_rate_after_it_was_held(_build):
     weight = torch.nn.Parameter(torch.zeros(1))
     optimizer, adapter, weight.grad = torch.optim.SGD([weight], lr=1.0), Adapter(), torch.ones(1)
     schedule = Schedule([optimizer], StepLR(optimizer, 10), set(), adapter)
     schedule.begin(None, True, JobPace(0.5, 0, False))
     adapter.begin(Family(optimizer), [(weight, weight)])
-    adapter.scale = 0.4
     for step in range(3):
         optimizer.step()
         schedule.stepped(1000 + step)
     adapter.close()
     rate = optimizer.param_groups[0]["lr"]
-    check(rate == 1 and abs(weight.item() + 0.4) < 1e-6, f"rate {rate}, weight {weight.item()}")
+    check(rate == 1 and abs(weight.item() + 1) < 1e-6, f"rate {rate}, weight {weight.item()}")
 
 
 def test_refusals_have_a_reason_and_fields(build):
@@ -267,5 +266,5 @@ if __name__ == "__main__":
           test_a_joiner_continues_the_epoch_and_the_state_and_succeeds_the_main_learner,
           test_ranks_share_epochs_and_state_and_only_one_is_main,
           test_an_epoch_that_is_left_early_is_repeated_and_none_is_skipped,
-          test_a_late_joiner_keeps_its_rate_under_a_step_scale, test_refusals_have_a_reason_and_fields,
+          test_a_late_joiner_keeps_its_rate_after_it_was_held, test_refusals_have_a_reason_and_fields,
           test_bad_state_is_an_error_and_finishing_alone_no_warning])

@@ -1,19 +1,18 @@
 #!/usr/bin/env python3
-"""The Python package's part of the default merge rule: the iteration on a device, experts, and the step scale."""
+"""The Python package's part of the default merge rule: the iteration on a device, experts, and a joiner's ramp."""
 import os
 import pathlib
 import types
 from unittest import mock
 
 from lib.ensemble import check, main
+from lib.torch_jobs import torch
 
 # isort: split
-import torch
-
 from diloco import parameters, shards
 from diloco._core import library
 from diloco._exchange import orthogonal
-from diloco._optim.adapter import SILENT_STEPS_MAX, Adapter
+from diloco._optim.adapter import Adapter
 from diloco._optim.family import Family
 
 
@@ -94,47 +93,40 @@ def test_fused_experts_are_found_and_divided(_build):
     check(stacks((4, 6, 10), (35,), (90,)) == [(5, 1, 2, 10), (25, 1, 6, 10)], "flattened")
 
 
-class Derived(torch.optim.SGD):
+class Derived(torch.optim.Adam):
     def step(self, closure=None):
         return super().step(closure)
 
 
 def test_only_the_step_itself_sees_the_scaled_rate(_build):
-    torch.optim.SGD([torch.zeros(1)], lr=1)  # Now the base class's step has the hooks, too.
-    for kind in (torch.optim.SGD, Derived):
+    """Under a constant gradient, each step of Adam is as long as its rate. The ramp begins at a quarter."""
+    torch.optim.Adam([torch.zeros(1)], lr=1)  # Now the base class's step has the hooks, too.
+    for kind in (torch.optim.Adam, Derived):
         weight, seen = torch.nn.Parameter(torch.zeros(1)), []
         optimizer = kind([weight], lr=0.5)
-        scale, weight.grad = Adapter(), torch.ones(1)
-        scale.begin(Family(optimizer), [(weight, weight)])
-        scale.scale = 0.5
-        check(scale.applied() == 1, "the scale is claimed before a step had it")
+        adapter, weight.grad = Adapter(), torch.ones(1)
+        adapter.begin(Family(optimizer), [(weight, weight)], is_late=True)
         optimizer.step()
         optimizer.step(lambda group=optimizer.param_groups[0], seen=seen: seen.append(group["lr"]))
-        check(weight.item() == -0.5 and seen == [0.5] and optimizer.param_groups[0]["lr"] == 0.5, f"{weight}, {seen}")
-        claims = [scale.applied() for _ in range(SILENT_STEPS_MAX + 1)]
-        check(claims[0] == 0.5 and claims[-1] == 1, f"steps that bypass the hooks: {claims}")
-        scale.close()
+        check(abs(weight.item() + 0.25) < 1e-6, f"{weight}")
+        check(seen == [0.5] and optimizer.param_groups[0]["lr"] == 0.5, f"{seen}")
+        adapter.close()
         optimizer.step()
-        check(weight.item() == -1, "a closed learner still scales")
-    partial = Adapter()
-    partial.begin(Family(optimizer), [(weight, weight), (torch.zeros(1),) * 2])
-    partial.scale = 0.5
-    optimizer.step()
-    check(weight.item() == -1.5 and partial.applied() == 1, "an optimizer that trains a part of the model was scaled")
-    partial.close()
+        check(abs(weight.item() + 0.75) < 1e-6, "a closed learner still scales")
 
 
 def test_a_joiners_fresh_optimizer_is_ramped(_build):
     def lengths(optimizer, is_late=True):
         """Returns the lengths of steps on noise, in those of a warm Adam."""
         adapter, found = Adapter(), []
-        adapter.begin(Family(optimizer), [(weight, weight), (torch.zeros(1),) * 2], is_late)
+        adapter.begin(Family(optimizer), [(weight, weight)], is_late)
         for step in range(30):
             before, weight.grad = weight.detach().clone(), torch.randn_like(weight)
             if not 2 <= step < 8:  # A gradient scaler skips these.
                 optimizer.step()
                 found.append((weight - before).std().item() / (0.1 / 1.9) ** 0.5)
-            check(adapter.applied() == 1 and optimizer.param_groups[0]["lr"] == 1, "the ramp shows outside the step")
+            adapter.end_step()
+            check(optimizer.param_groups[0]["lr"] == 1, "the ramp shows outside the step")
         check(not optimizer._optimizer_step_pre_hooks, "the hooks outlast the ramp")
         adapter.close()
         return found

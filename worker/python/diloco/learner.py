@@ -34,7 +34,6 @@ class _Report(NamedTuple):
     tokens: int
     loss: float
     used: int  # Positions of the ledger.
-    scale: float
 
 
 class LateLoss:
@@ -258,7 +257,8 @@ class Learner(BaseLearner, Member):
         self._state.stepped(tokens, self.info)
         if (unknown := self._state.adapter.unknown()) and not self._has_masters:
             self._copies.add(unknown)
-        return _Report(tokens, number, used, self._state.adapter.applied())
+        self._state.adapter.end_step()
+        return _Report(tokens, number, used)
 
     def _exchange_step(self, report: _Report) -> None:
         self._advance(report.tokens, lambda: self._step(*report))
@@ -287,7 +287,6 @@ class Learner(BaseLearner, Member):
         """The leader tells libdiloco of a step, and all processes do what is due."""
         with self._exchange.transfers:
             self._lead(step)
-        self._state.adapter.scale = self.info.step_scale if self.ended is None else 1.0
         self._state.adapter.rare_rows.learners = self.info.learners_training if self.ended is None else 1
         self._exchange.transfers.check()
         self._publish()

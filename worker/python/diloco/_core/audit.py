@@ -146,7 +146,7 @@ class Audit:
         """Call after each optimizer step.
 
         Args:
-            rate: The script's highest learning rate, without the job's step scale; None if unknown.
+            rate: The script's highest learning rate; None if unknown.
             progress: The share of the job's budget that is spent.
             is_adrift: The verdict of rate_judge.py.
             is_main: Whether this learner is the one that should save.

@@ -52,7 +52,7 @@ class BaseLearner(BaseMember):
     _notice: Any = None
     _audit: Audit | None = None
     _checks: Checks  # Set together with `_audit`.
-    _steps, _steps_after_end, _scale_told = 0, 0, 1.0
+    _steps, _steps_after_end = 0, 0
     _stream: BaseStream | None = None
     _positions, _is_paused = 0, False  # The positions of the ledger that it has trained on.
     _vote_due: float | None = None  # The time of the next vote, once the script has called `finish`.
@@ -156,10 +156,7 @@ class BaseLearner(BaseMember):
         else:
             self._stream.judge_rereading(self._progress.own + tokens, self.info.token_budget)
 
-    def _step(self, tokens: int, loss: float, used: int, scale: float) -> int:
-        if scale != self._scale_told:
-            self._link.call("scale_steps", scale)
-            self._scale_told = scale
+    def _step(self, tokens: int, loss: float, used: int) -> int:
         if self._vote_due is not None and time.monotonic() >= self._vote_due:
             self._vote_due = time.monotonic() + VOTE_SECONDS
             self._link.call("note", b"finish", 0, 0, 0, None)
@@ -244,7 +241,7 @@ class BaseLearner(BaseMember):
             # A push without any token is malformed, so each exchange is followed by one.
             before, exchanges = exchanges, self.info.pushes_total + self.info.updates_total
             tokens = int(before != exchanges)
-            self._advance(tokens, functools.partial(self._step, tokens, math.nan, 0, self._scale_told))
+            self._advance(tokens, functools.partial(self._step, tokens, math.nan, 0))
 
     def _raise_if_lost(self) -> None:
         """Raise if this learner will not recover by itself."""

@@ -204,7 +204,6 @@ FUNCTIONS = {
     "diloco_step": [HANDLE, U64, ctypes.c_float, INFO, ERROR],
     "diloco_look": [HANDLE, INFO, ERROR],
     "diloco_will_wait": [HANDLE, ERROR],
-    "diloco_scale_steps": [HANDLE, ctypes.c_double, ERROR],
     "diloco_configure_watchdog": [HANDLE, ctypes.POINTER(Watchdog), ERROR],
     "diloco_pause": [HANDLE, ctypes.c_double, ERROR],
     "diloco_waits_for_device": [HANDLE, ctypes.c_int],

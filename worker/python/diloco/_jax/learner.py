@@ -292,7 +292,7 @@ class Learner(BaseLearner, JaxMember):
                 self._judge.hidden_schedule(self.info.learners)
             self._report(tokens, rate, Source.JOB if self._is_paced else Source.STEPS)
         number = math.nan if number is None else math.inf if math.isnan(number) else number
-        self._advance(tokens, functools.partial(self._step, tokens, number, used, 1.0))
+        self._advance(tokens, functools.partial(self._step, tokens, number, used))
         if self._is_finishing:
             super().finish()
         self._raise_if_lost()

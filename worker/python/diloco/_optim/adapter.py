@@ -1,8 +1,8 @@
 """The only module that hooks a script's optimizers or writes their learning rates.
 
 The groups always hold the script's own rates, except inside `optimizer.step()` and outside its closure. There the rates
-are multiplied by one factor: the job's step scale and a fresh optimizer's ramp, or 0 while a joiner does not know its
-rate yet. So schedulers, loggers and saved state never see the factor."""
+are multiplied by one factor: a fresh optimizer's ramp, or 0 while a joiner does not know its rate yet. So schedulers,
+loggers and saved state never see the factor."""
 from __future__ import annotations
 
 import numbers
@@ -21,7 +21,7 @@ from . import family
 from .masters import Masters
 from .rare_rows import RareRows
 
-SILENT_STEPS_MAX = 16  # A gradient scaler skips some steps. Longer silence means that the hooks are bypassed.
+SILENT_STEPS_MAX = 16  # How long to watch for a first step, since a gradient scaler skips some.
 TINY = 1e-30  # A learning rate that changes no parameter. Some optimizers divide by the rate.
 _RATE = (numbers.Real, torch.Tensor)
 
@@ -40,10 +40,10 @@ def make_inert(holders: Iterable[dict[str, Any]]) -> None:
 
 
 class _Hooks:
-    """Multiplies the rates of one optimizer by `factor()` around each of its steps."""
+    """Multiplies the rates of one optimizer around each of its steps: by its ramp, or by 0 if `is_held()`."""
 
-    def __init__(self, optimizer: Any, factor: Callable[[], float], masters: Masters) -> None:
-        self.applied, self.silent_steps, self._factor = 1.0, 0, factor
+    def __init__(self, optimizer: Any, is_held: Callable[[], bool], masters: Masters) -> None:
+        self._is_held, self._factor, self._has_stepped = is_held, 1.0, False
         self._ramp, self._ramp_steps = 1.0, ramp.STEPS
         self._optimizer, self._depth = optimizer, 0  # A subclass's step may call its base's, which has the hooks too.
         self._saved: list[tuple[dict[str, Any], Any, Any]] = []
@@ -65,9 +65,9 @@ class _Hooks:
         """Call once per training step. Steps are counted here, since a compiled hook would depend on the count."""
         self.reset()
         if self._ramp < 1:
-            self._ramp_steps += self.silent_steps == 0
+            self._ramp_steps += self._has_stepped
             self._ramp = ramp.factor(self._ramp_steps)
-        self.silent_steps += 1
+        self._has_stepped = False
 
     def remove(self) -> None:
         self.reset()
@@ -78,8 +78,8 @@ class _Hooks:
         self._depth += 1
         if self._depth > 1:
             return None
-        self.applied, self.silent_steps = self._factor(), 0
-        if self.applied * self._ramp == 1 or is_capturing():  # A CUDA graph would keep the factor for good.
+        self._factor, self._has_stepped = 0.0 if self._is_held() else self._ramp, True
+        if self._factor == 1 or is_capturing():  # A CUDA graph would keep the factor for good.
             return None
         self._shrink()
         if callable(options.get("closure")):
@@ -104,13 +104,13 @@ class _Hooks:
     def _shrink(self) -> None:
         for group in self._optimizer.param_groups:
             if (own := group.get("lr")) is not None:
-                group["lr"] = own * (self.applied * self._ramp)
+                group["lr"] = own * self._factor
                 self._saved.append((group, own, group["lr"]))
 
     def _restore(self) -> None:
         for group, own, scaled in self._saved:
-            is_changed = group["lr"] is not scaled and self.applied > 0  # By the optimizer itself.
-            group["lr"] = group["lr"] / (self.applied * self._ramp) if is_changed else own
+            is_changed = group["lr"] is not scaled and self._factor > 0  # By the optimizer itself.
+            group["lr"] = group["lr"] / self._factor if is_changed else own
         self._saved.clear()
 
 
@@ -119,37 +119,27 @@ class Adapter:
 
     Attributes:
         masters: The owner of the master weights, which knows where a step begins and ends.
-        scale: The step scale that the job asks for.
         rare_rows: Lengthens the steps of sparse embeddings.
         declared: The objects in `state=`. One without rates, such as a moving average, only poses as an optimizer.
     """
 
     def __init__(self, masters: Masters | None = None) -> None:
         self.masters = masters or Masters()
-        self.scale = 1.0
         self.rare_rows = RareRows()
         self.declared: list[Any] = []
         self._hooks: dict[int, _Hooks] = {}
         self._sparse_hooks: list[Any] = []
-        self._scaled: set[int] = set()
         self._is_held: Callable[[], bool] | None = None
         self._stepped: dict[int, Any] = {}
         self._watch: Any = None  # The hook on all optimizers of the process, in the first steps.
         self._steps = 0
 
     def begin(self, optimizers: family.Family, trained: list[tuple[Any, Any]], is_late: bool = False) -> None:
-        """Start scaling and watching. `trained` has each parameter and the tensor that is exchanged for it.
+        """Start watching. `trained` has each parameter and the tensor that is exchanged for it.
 
-        Steps are scaled only if every optimizer has hooks and rates, and together they hold all parameters.
         `is_late`: the job has trained already, so fresh optimizers are ramped."""
         self._members, self._parameters = optimizers.members, [parameter for parameter, _ in trained]
         self._devices = [local(parameter).device for parameter in self._parameters]
-        groups = [group for optimizer in optimizers.leaves for group in optimizer.param_groups]
-        held = {id(tensor) for group in groups for tensor in group["params"]}
-        if (all(map(takes_hooks, optimizers.leaves)) and all(isinstance(group.get("lr"), _RATE) for group in groups)
-                and all(any(id(form) in held for form in forms) for forms in trained)):
-            self._scaled = set(map(id, optimizers.leaves))
-            self._hook(optimizers.leaves)
         for optimizer in filter(_needs_ramp, optimizers.leaves if is_late else ()):
             self._hook([optimizer])
             self._hooks[id(optimizer)].begin_ramp()
@@ -168,16 +158,12 @@ class Adapter:
         self._is_held = None
         self._unhook_idle()
 
-    def applied(self) -> float:
-        """Call once per training step. Return the scale that the optimizers' last steps had."""
-        scales = []
-        for key, hooks in self._hooks.items():
+    def end_step(self) -> None:
+        """Call once per training step."""
+        for hooks in self._hooks.values():
             hooks.end_step()
-            if key in self._scaled:
-                scales.append((hooks.applied or self.scale) if hooks.silent_steps <= SILENT_STEPS_MAX else 1.0)
-        if self._is_held is None and len(self._hooks) > len(self._scaled):
+        if self._is_held is None:
             self._unhook_idle()
-        return max(scales) if scales else 1.0
 
     def unknown(self) -> list[Any]:
         """Call once per training step. Return the outermost optimizers that step the model but were not passed."""
@@ -197,7 +183,7 @@ class Adapter:
         return family.Family(found).roots
 
     def close(self) -> None:
-        self._scaled, self._is_held = set(), None
+        self._is_held = None
         while self._sparse_hooks:
             self._sparse_hooks.pop().remove()
         while self._hooks:
@@ -207,15 +193,15 @@ class Adapter:
     def _hook(self, optimizers: Iterable[Any]) -> None:
         for optimizer in optimizers:
             if id(optimizer) not in self._hooks:
-                self._hooks[id(optimizer)] = _Hooks(optimizer, self._factor_of(id(optimizer)), self.masters)
+                self._hooks[id(optimizer)] = _Hooks(optimizer, self._holds, self.masters)
 
     def _unhook_idle(self) -> None:
-        for key in self._hooks.keys() - self._scaled:
+        for key in list(self._hooks):
             if not self._hooks[key].is_ramping:
                 self._hooks.pop(key).remove()
 
-    def _factor_of(self, key: int) -> Callable[[], float]:
-        return lambda: 0.0 if self._is_held and self._is_held() else self.scale if key in self._scaled else 1.0
+    def _holds(self) -> bool:
+        return self._is_held is not None and self._is_held()
 
     def _stop_watching(self) -> None:
         if self._watch is not None:
