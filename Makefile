@@ -544,7 +544,7 @@ else
 endif
 
 include release/release.mk
--include tests/gpu/gpu.mk
+include tests/gpu/gpu.mk
 
 clean:
 	rm -rf build

@@ -80,7 +80,7 @@ def check(root, path, text, tops, targets, commands, program):
 
 def main():
     root = pathlib.Path(sys.argv[1] if len(sys.argv) > 1 else ".")
-    makefiles = "".join(path.read_text(encoding="utf-8") for path in (*root.glob("Makefile"), *root.glob("*/*.mk")))
+    makefiles = "".join(path.read_text(encoding="utf-8") for path in (*root.glob("Makefile"), *root.glob("*/*.mk"), *root.glob("tests/*/*.mk")))
     tops = {path.name for path in root.iterdir() if path.is_dir() and not path.name.startswith(".")} - set(MADE)
     targets = set(re.findall(r"[\w-]+", " ".join(re.findall(r"^([\w -]+):(?!=)", makefiles, re.M))))
     commands = "\n".join(sources(root, sorted(tops - {"docs", "tests"})))
