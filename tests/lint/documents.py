@@ -60,6 +60,7 @@ def check(root, path, text, tops, targets, commands, program):
             yield fault(match.start(), f"link to {match.group(1)}: there is no such heading")
     if path.name == "CHANGELOG.md":  # A dated section names what its own release had.
         text = RELEASED.sub(lambda match: "\n" * match[0].count("\n"), text)
+        text = re.sub(r"^- If [^,\n]*", "", text, flags=re.M)  # So does the condition of an upgrade step.
     for span in CODE.finditer(text):
         code = span.group(0)
         for match in PATH.finditer(code):

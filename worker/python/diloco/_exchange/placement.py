@@ -13,12 +13,12 @@ import os
 from .._core.library import Error
 
 MEASURED_STEPS = 2  # An optimizer may create its state at the end of the first step.
-DEVICE_SHARE_MAX = 0.1  # Of the device's memory, for a base copy that moves there.
+DEVICE_SHARE_MAX = 0.1  # A base copy that moves to the device takes at most this share of its memory.
 MARGIN = 2  # The copies take at most half of the memory that is free without them.
 
 
 class Placement:
-    """The place of a base copy and the low bits beside it. It only decides, and neither reads a device nor moves anything.
+    """The place of a base copy and the low bits beside it. The caller measures and moves.
 
     Attributes:
         size: The bytes of both.
