@@ -3,9 +3,10 @@
 import functools
 import pathlib
 import re
+import subprocess
 from unittest import mock
 
-from lib.ensemble import check, main
+from lib.ensemble import check, main, stretched
 from lib.torch_jobs import Job, diloco, refusal, torch
 
 # isort: split
@@ -40,6 +41,20 @@ def test_an_untested_version_warns_and_a_missing_name_is_refused(build):
             check(job.log(f"{version[:3]}.0").count(f"PyTorch {version} is untested") == warnings, version)
 
 
+def test_a_pytorch_that_cannot_import_the_package_is_named(_build):
+    """Debian 12 has PyTorch 1.13."""
+    for name in ("Learner", "Evaluator"):
+        done = subprocess.run(
+            ["/usr/bin/python3", "-c", f"import diloco; diloco.{name}"],
+            capture_output=True,
+            text=True,
+            env={"PYTHONPATH": str(TESTS.parent / "worker/python")},
+            timeout=stretched(120),
+            check=False,
+        )
+        check("install torch>=2.7" in done.stderr.splitlines()[-1], done.stderr)
+
+
 def test_an_older_libdiloco_is_refused_with_both_versions(build):
     def run():
         diloco.__version__ = "99.0.0"
@@ -66,5 +81,6 @@ def test_both_ends_of_each_range_are_pinned_and_documented(_build):
 
 if __name__ == "__main__":
     main([test_an_untested_version_warns_and_a_missing_name_is_refused,
+          test_a_pytorch_that_cannot_import_the_package_is_named,
           test_an_older_libdiloco_is_refused_with_both_versions,
           test_both_ends_of_each_range_are_pinned_and_documented])

@@ -14,6 +14,9 @@ from torch.optim import lr_scheduler
 
 from .versions import TORCH
 
+# `diloco submit` brings this package into any image. Without this check, an old PyTorch ends in an ImportError.
+TORCH.require(torch, "compiler.is_compiling")
+
 # What torch.compile, FSDP1 and activation checkpointing put into the names of parameters.
 WRAPPED = re.compile(r"(?:^|(?<=\.))(?:_orig_mod|_fsdp_wrapped_module|_checkpoint_wrapped_module)\.")
 LOCAL_TENSOR = "_local_tensor"  # A DTensor's shard, without the view that to_local() makes.
@@ -35,6 +38,8 @@ def check() -> None:
     TORCH.require(lr_scheduler, "SequentialLR._schedulers", "SequentialLR._milestones", "ChainedScheduler._schedulers",
                   "LambdaLR._last_lr")
     TORCH.require(torch.optim.Optimizer, *_STEP_HOOKS)
+    if torch.cuda.is_initialized():
+        TORCH.require(torch, "_C._host_emptyCache", "cuda.get_per_process_memory_fraction")
 
 
 # --- tensors and modules ---
