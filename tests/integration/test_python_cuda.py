@@ -321,7 +321,7 @@ def test_a_captured_step_has_the_scripts_own_rate(build):
     def steps(is_held):
         weight, lengths = torch.nn.Parameter(torch.zeros(1, device="cuda")), []
         optimizer, hooks = torch.optim.Adam([weight], torch.tensor(1.0, device="cuda"), capturable=True), Adapter()
-        hooks.begin(Family(optimizer), [(weight, weight)], is_late=True)
+        hooks.begin(Family(optimizer), [weight], is_late=True)
         hooks.hold([optimizer], lambda: is_held)
         for is_captured in (False, True):
             weight.grad, before = torch.ones_like(weight), weight.item()

@@ -210,7 +210,7 @@ def test_a_late_joiner_keeps_its_rate_after_it_was_held(_build):
     optimizer, adapter, weight.grad = torch.optim.SGD([weight], lr=1.0), Adapter(), torch.ones(1)
     schedule = Schedule([optimizer], StepLR(optimizer, 10), set(), adapter)
     schedule.begin(None, True, JobPace(0.5, 0, False))
-    adapter.begin(Family(optimizer), [(weight, weight)])
+    adapter.begin(Family(optimizer), [weight])
     for step in range(3):
         optimizer.step()
         schedule.stepped(1000 + step)

@@ -105,7 +105,7 @@ def test_only_the_step_itself_sees_the_scaled_rate(_build):
         weight, seen = torch.nn.Parameter(torch.zeros(1)), []
         optimizer = kind([weight], lr=0.5)
         adapter, weight.grad = Adapter(), torch.ones(1)
-        adapter.begin(Family(optimizer), [(weight, weight)], is_late=True)
+        adapter.begin(Family(optimizer), [weight], is_late=True)
         optimizer.step()
         optimizer.step(lambda group=optimizer.param_groups[0], seen=seen: seen.append(group["lr"]))
         check(abs(weight.item() + 0.25) < 1e-6, f"{weight}")
@@ -119,7 +119,7 @@ def test_a_joiners_fresh_optimizer_is_ramped(_build):
     def lengths(optimizer, is_late=True):
         """Returns the lengths of steps on noise, in those of a warm Adam."""
         adapter, found = Adapter(), []
-        adapter.begin(Family(optimizer), [(weight, weight)], is_late)
+        adapter.begin(Family(optimizer), [weight], is_late)
         for step in range(30):
             before, weight.grad = weight.detach().clone(), torch.randn_like(weight)
             if not 2 <= step < 8:  # A gradient scaler skips these.

@@ -140,8 +140,7 @@ class Learner(BaseLearner, Member):
         if self.in_job and self.ended is None:
             self._exchange.is_training = True
             self._notice = Notice(has_peers=self.ranks.size > 1)
-            trained = [(entry.in_model, entry.tensor) for entry in self._exchange.tensors
-                       if not entry.is_buffer and not entry.is_absent]
+            trained = [entry.in_model for entry in self._exchange.tensors if not entry.is_buffer and not entry.is_absent]
             with self._owner.in_groups():
                 self._state.adapter.begin(self._family, trained, is_late=self.info.tokens_all > 0)
             # The first learner keeps the script's numbers. One that comes again draws others than before.

@@ -134,11 +134,9 @@ class Adapter:
         self._watch: Any = None  # The hook on all optimizers of the process, in the first steps.
         self._steps = 0
 
-    def begin(self, optimizers: family.Family, trained: list[tuple[Any, Any]], is_late: bool = False) -> None:
-        """Start watching. `trained` has each parameter and the tensor that is exchanged for it.
-
-        `is_late`: the job has trained already, so fresh optimizers are ramped."""
-        self._members, self._parameters = optimizers.members, [parameter for parameter, _ in trained]
+    def begin(self, optimizers: family.Family, trained: list[Any], is_late: bool = False) -> None:
+        """Watch the `trained` parameters. `is_late`: the job has trained already, so fresh optimizers are ramped."""
+        self._members, self._parameters = optimizers.members, trained
         self._devices = [local(parameter).device for parameter in self._parameters]
         for optimizer in filter(_needs_ramp, optimizers.leaves if is_late else ()):
             self._hook([optimizer])

@@ -149,7 +149,7 @@ def _parse(arguments: list[str]) -> argparse.Namespace:
     if options.device in (None, "cuda"):
         devices.check_gpu()
     if options.device is None:
-        found = torch.accelerator.current_accelerator() if hasattr(torch, "accelerator") else torch.device("cuda")
+        found = torch.accelerator.current_accelerator()
         options.device = found.type if found is not None and _device_count(found.type) else "cpu"
     is_cpu = options.device == "cpu"
     most = learners.RANKS_MAX if is_cpu else min(_device_count(options.device), learners.RANKS_MAX)

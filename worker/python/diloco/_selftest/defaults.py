@@ -54,8 +54,7 @@ def run(setup: Setup, outbox: Connection, number: int) -> None:
     data: Any = torch.randint(WORDS, (20000, LENGTH))
     loader = torch.utils.data.DataLoader(data, BATCH, num_workers=2, pin_memory=device.type == "cuda",
                                          multiprocessing_context="fork", worker_init_fn=_collect_garbage)
-    is_fused = device.type == "cuda" or torch.__version__ >= "2.4"
-    optimizer, load = torch.optim.AdamW(model.to(device).parameters(), lr=0.003, fused=is_fused), Load(device)
+    optimizer, load = torch.optim.AdamW(model.to(device).parameters(), lr=0.003, fused=True), Load(device)
     learner: Any = Learner(model, data=loader, optimizer=optimizer)
     waits, shared = _watch_waits(learner), 0
     for _ in learner.epochs(1):
