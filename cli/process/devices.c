@@ -99,6 +99,13 @@ bool op_devices_choose_among(const char *visible, uint32_t each, uint32_t number
     return snprintf(out, OP_DEVICES_TEXT_MAX, "%.*s", length, names[first]) < OP_DEVICES_TEXT_MAX;
 }
 
+bool op_devices_is_rejection(const char *output)
+{
+    /* The first is CUDA's and HIP's, and the others are NCCL's. A script's exit code does not tell. */
+    return strstr(output, "invalid device ordinal") != NULL || strstr(output, "Duplicate GPU detected") != NULL ||
+           strstr(output, "Multiple Ranks are using the same GPU") != NULL;
+}
+
 static bool matches(const char *word, const char *pattern)
 {
     return fnmatch(pattern, word, FNM_EXTMATCH) == 0;

@@ -36,6 +36,9 @@ bool op_devices_choose_among(const char *visible, uint32_t each, uint32_t number
 /* The number of GPUs in such a value. Pure. */
 uint32_t op_devices_count_listed(const char *visible);
 
+/* Whether a process's last output says that its GPU does not exist, or is another rank's too. Pure. */
+bool op_devices_is_rejection(const char *output);
+
 struct op_launcher {  /* A program such as torchrun, which starts a process for each GPU. */
     uint32_t options; /* The index of its first option in the command; 0: the command has no launcher. */
     uint32_t ranks;   /* 0: its options give no number. */

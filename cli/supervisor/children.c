@@ -295,12 +295,13 @@ static void end_strays(const struct op_supervisor *s, const struct op_child *chi
     (void)op_strays_kill((const char *const[]){run, uid, NULL});
 }
 
-/* A script may use the CPU, or put several ranks on one GPU. So --nproc is refused only once a rank without a GPU of
- * its own has failed, before any learner has joined. Another start could not help then. */
-static void refuse_surplus_rank(const struct op_supervisor *s, struct op_child *child, char *how, size_t size)
+/* A script may use the CPU, or put several ranks on one GPU. So too many ranks are refused only once one of them has
+ * failed for want of a GPU of its own. Another start could not help then. */
+static void refuse_surplus_ranks(const struct op_supervisor *s, struct op_child *child, const char *output, char *how,
+                                 size_t size)
 {
-    uint32_t devices = op_launch_too_few_devices(s, child->failed_rank);
-    if (devices > 0 && !s->demand->has_any_joined && op_end_is_crash(child->end, child->code)) {
+    uint32_t devices = op_launch_too_few_devices(s, child);
+    if (devices > 0 && !s->demand->has_any_joined && op_devices_is_rejection(output)) {
         child->end = OP_END_EXIT;
         child->code = DL_EXIT_USAGE;
         snprintf(how, size, "has more ranks than GPUs, so lower --nproc to %u. Rank %u failed", devices,
@@ -330,7 +331,6 @@ static void on_end(struct op_supervisor *s, struct op_child *child)
     if (is_trainer) {
         end_strays(s, child);
         op_failures_after_end(s, child->uid);
-        refuse_surplus_rank(s, child, how, sizeof how);
     }
     if (is_trainer && child->kind == OP_LEARNER && !child->has_joined && !was_asked && child->end == OP_END_EXIT &&
         child->code == DL_EXIT_OK) {
@@ -351,6 +351,7 @@ static void on_end(struct op_supervisor *s, struct op_child *child)
     bool is_crash = op_end_is_crash(child->end, child->code);
     if (is_crash) {
         find_reason(s, child, &words);
+        refuse_surplus_ranks(s, child, words.output, how, sizeof how);
     }
     snprintf(cause, sizeof cause, "%s%s%s", how, reason[0] != 0 ? ": " : "", reason);
     if (child->kind == OP_LEARNER && !was_asked && !is_clean) {

@@ -208,10 +208,10 @@ static uint32_t devices_wanted(const struct op_supervisor *s)
     return s->demand->replicas * s->launch->share + (s->options->trainer->evaluator != NULL);
 }
 
-uint32_t op_launch_too_few_devices(const struct op_supervisor *s, uint32_t rank)
+uint32_t op_launch_too_few_devices(const struct op_supervisor *s, const struct op_child *child)
 {
     uint32_t count = count_devices(s);
-    return rank >= count ? count : 0;
+    return child->rank_count > count ? count : 0;
 }
 
 /* What makes a program of the user's own behave among others on this machine, unless the user has chosen otherwise. */

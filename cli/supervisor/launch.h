@@ -22,8 +22,8 @@ DL_MUST_CHECK enum dl_rc op_launch(struct op_supervisor *s, struct op_child *chi
 /* The GPUs that a trainer's process is told to use. False: it is told nothing, since there are too few, or the user has
  * chosen. */
 bool op_launch_devices(const struct op_supervisor *s, const struct op_child *child, char out[OP_DEVICES_TEXT_MAX]);
-/* The number of this run's GPUs if there are some, but none for this rank of a learner; otherwise 0. */
-uint32_t op_launch_too_few_devices(const struct op_supervisor *s, uint32_t rank);
+/* The number of this run's GPUs if there are some, but fewer than the child's ranks; otherwise 0. */
+uint32_t op_launch_too_few_devices(const struct op_supervisor *s, const struct op_child *child);
 void op_launch_log(const struct op_supervisor *s, const struct op_child *child, uint32_t rank, char out[OP_PATH_MAX]);
 
 #endif

@@ -8,6 +8,12 @@ from lib.ensemble import check, main, wait
 from lib.runs import Runs, small_job
 
 HALVES = ["0,1,2,3", "4,5,6,7"]
+CUDA_ERROR = """torch.AcceleratorError: CUDA error: invalid device ordinal
+GPU device may be out of range, do you have enough GPUs?
+CUDA kernel errors might be asynchronously reported at some other API call, so the stacktrace below might be incorrect.
+For debugging consider passing CUDA_LAUNCH_BLOCKING=1
+Compile with `TORCH_USE_CUDA_DSA` to enable device-side assertions.
+"""
 # The command, each learner's GPUs, and the warning.
 ROWS = [("./torchrun train.py --nproc-per-node 1", HALVES, ""),
         ("env A=b/torchrun ./accelerate launch train.py", HALVES, ""),
@@ -70,8 +76,9 @@ def test_jax_reserves_no_memory_on_a_shared_gpu(build):
 
 def test_more_ranks_than_gpus_are_refused_unless_the_script_copes(build):
     note = 'echo "$LOCAL_RANK/$WORLD_SIZE" >> "$seen"'
-    one_gpu_each = note + '; [ "$LOCAL_RANK" -lt 2 ] || { echo "RuntimeError: invalid device ordinal"; exit 1; }'
+    one_gpu_each = note + '; [ "$LOCAL_RANK" -lt 2 ] || { cat error; exit 1; }'
     with mock.patch.dict(os.environ, CUDA_VISIBLE_DEVICES="0,1"), Runs(build, small_job()) as runs:
+        (runs.folder / "error").write_text(CUDA_ERROR)
         seen = start_script(runs, "refused", "--nproc 3", one_gpu_each, 1)
         runs.await_exit("refused", 2)
         check("more ranks than GPUs, so lower --nproc to 2" in runs.read("refused.out"), runs.read("refused.out"))
@@ -81,7 +88,8 @@ def test_more_ranks_than_gpus_are_refused_unless_the_script_copes(build):
             check(lines_of(start_script(runs, name, options, text, 1), len(ranks)) == ranks, name)
             runs.kill(name)
             check("GPU" not in runs.read(f"{name}.out"), runs.read(f"{name}.out"))
-        start_script(runs, "other", "--nproc 3", '[ "$LOCAL_RANK" != 1 ] || exit 1', 1)
+        start_script(runs, "other", "--nproc 3",
+                     '[ "$LOCAL_RANK" != 2 ] || { echo "OSError: no data"; exit 1; }', 1)
         runs.await_exit("other", 1)
         check("--nproc" not in runs.read("other.out"), runs.read("other.out"))
 
