@@ -304,7 +304,7 @@ def test_rare_rows_keep_their_step(_build):
     def moved(learners):
         table, hooks = nn.Embedding.from_pretrained(torch.zeros(3, 2), freeze=False, sparse=True), adapter.Adapter()
         optimizer = torch.optim.SparseAdam(table.parameters(), lr=0.1)
-        hooks.begin(family.Family(optimizer), [(table.weight, table.weight)])
+        hooks.begin(family.Family(optimizer), [table.weight])
         hooks.rare_rows.learners = learners
         for step in range(1, 201):
             table(torch.tensor([0, 0, 1] if step == 200 else [0, 0])).sum().backward()

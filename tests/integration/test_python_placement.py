@@ -12,7 +12,7 @@ from lib import cuda
 
 cuda.preload()
 
-from lib.ensemble import check, main
+from lib.ensemble import check, main, wait
 from lib.torch_jobs import Job, diloco, torch
 
 # isort: split
@@ -28,23 +28,27 @@ PARAMETERS = LAYERS * WIDTH * WIDTH
 MEMORY, USED, PINNED = (ctypes.c_uint64.in_dll(runtime, f"fake_{name}") for name in ("memory", "used", "pinned"))
 
 
-def train(dtype, room, spare=40 * PARAMETERS, steps=12):
+def train(dtype, room, spare=40 * PARAMETERS, tidies=False, steps=12):
     """Train with steps that leave `room(step)` bytes per parameter of the device. Return where the copies were after
-    each step, and the pinned bytes per parameter at the end."""
+    each step, and the pinned bytes per parameter."""
     model = torch.nn.ParameterList([torch.zeros(WIDTH, WIDTH, dtype=dtype, device="cuda") for _ in range(LAYERS)])
-    optimizer, places = torch.optim.SGD(model.parameters(), 1.0), []
+    optimizer, places, pinned = torch.optim.SGD(model.parameters(), 1.0), [], []
     MEMORY.value = USED.value + spare
     with diloco.Learner(model, optimizer=optimizer) as learner:
         for step in range(steps):
             with contextlib.suppress(torch.OutOfMemoryError) if room(step) < 0 else contextlib.nullcontext():
                 torch.empty(int(spare - room(step) * PARAMETERS), dtype=torch.uint8, device="cuda")  # Activations.
             torch._foreach_add_([one.detach() for one in model], 2**-4)
+            if tidies:
+                torch.cuda.empty_cache()
+                torch.cuda.reset_peak_memory_stats()
             learner.step(tokens=1)
             places.append("device" if learner._exchange.placement.on_device else "host")
-        check(learner.info.pushes_total > 4 and learner.info.updates_total > LAYERS, "nothing was exchanged")
+            pinned.append(PINNED.value / PARAMETERS)
+        wait(lambda: learner.step(tokens=1) and learner.info.updates_total > LAYERS + 4, 60, "merged pushes")
         for one in model:
             check((one[::64].cpu().float() - steps * 2**-4).abs().max() < 0.01, "the weights have lost steps")
-        return places, PINNED.value / PARAMETERS
+        return places, pinned
 
 
 def in_job(build, script):
@@ -61,9 +65,15 @@ def test_a_script_that_fills_the_device_fits_in_a_job(build):
         check(set(places) == {"host"}, f"{dtype}: {places}")
 
 
+def test_a_script_that_hides_its_peak_fits_too(build):
+    places, _ = in_job(build, functools.partial(train, torch.float32, lambda _: 2, tidies=True))
+    check(set(places) == {"host"}, f"{places}")
+
+
 def test_the_copies_use_the_room_that_the_script_leaves(build):
     places, pinned = in_job(build, functools.partial(train, torch.float32, lambda _: 16))
-    check(places == ["host"] + ["device"] * 11 and pinned < 2, f"{places}, {pinned} pinned bytes per parameter")
+    check(places == ["host"] + ["device"] * 11, f"{places}")
+    check(pinned[0] - pinned[1] > 2, f"the move has not given the base copy's host memory back: {pinned}")
 
 
 def test_the_copies_make_room_when_the_script_grows(build):
@@ -162,5 +172,5 @@ if __name__ == "__main__":
     main([test_the_place_of_the_copies_changes_no_bit, test_a_script_that_fills_the_device_fits_in_a_job,
           test_the_copies_use_the_room_that_the_script_leaves, test_the_copies_make_room_when_the_script_grows,
           test_large_copies_leave_room_for_a_sudden_peak, test_an_evaluator_uses_the_room_that_it_leaves,
-          test_the_copies_begin_on_the_device_if_the_host_is_short,
+          test_a_script_that_hides_its_peak_fits_too, test_the_copies_begin_on_the_device_if_the_host_is_short,
           test_offloaded_weights_keep_their_copies_off_the_device])

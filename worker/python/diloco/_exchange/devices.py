@@ -17,6 +17,7 @@ import torch
 from .._core import gpus, library
 from .._core.library import Error
 from .._libraries import pytorch
+from .placement import Room
 
 SPARES = 3  # Free host buffers that are kept when none of them fits.
 SMALL_BYTES = 1 << 16
@@ -157,7 +158,7 @@ class Cuda(Device):
         self._bus, self._aside = torch.cuda.Stream(device), torch.cuda.Stream(device)
         self._slab, self._parked_count = torch.empty(0, dtype=torch.float32, device="cpu"), 0
         self._failures = self._statistics()["num_ooms"]
-        self.size, self._peak, self._left = torch.cuda.mem_get_info(device)[1], -1, 0
+        self.size, self._peak, self._left, self._freed = torch.cuda.mem_get_info(device)[1], -1, 0, 0
 
     def parking(self, count: int, total: int) -> torch.Tensor:
         # PyTorch rounds pinned allocations up to a power of two, so fragments share slabs of such sizes.
@@ -194,16 +195,17 @@ class Cuda(Device):
         memory.record_stream(current)
         return memory
 
-    def memory_left(self) -> tuple[int, bool]:
-        """Return the bytes that were free at this process's peak, and whether an allocation has failed."""
+    def room(self) -> Room:
+        """Call once after each step."""
         statistics = self._statistics()
         reserved = statistics["reserved_bytes"]["all"]
-        if reserved["peak"] != self._peak:  # Most steps spare the call of the driver.
+        if reserved["peak"] > self._peak:  # Most steps spare the call of the driver.
             self._peak = reserved["peak"]
             free = torch.cuda.mem_get_info(self.device)[0]
             allowed = int(self.size * torch.cuda.get_per_process_memory_fraction(self.device))
             self._left = min(free + reserved["current"], allowed) - self._peak
-        return self._left, statistics["num_ooms"] > self._failures
+        freed, self._freed = self._freed, reserved["freed"]
+        return Room(self._left, has_run_out=statistics["num_ooms"] > self._failures, is_certain=freed == self._freed)
 
     def trim(self) -> None:
         """Wait for the device, and give back all cached memory, such as what the copies leave when they move."""

@@ -9,12 +9,21 @@ did. So a large base copy stays in host memory in any case."""
 from __future__ import annotations
 
 import os
+from typing import NamedTuple
 
 from .._core.library import Error
 
 MEASURED_STEPS = 2  # An optimizer may create its state at the end of the first step.
 DEVICE_SHARE_MAX = 0.1  # A base copy that moves to the device takes at most this share of its memory.
 MARGIN = 2  # The copies take at most half of the memory that is free without them.
+
+
+class Room(NamedTuple):
+    """What the script's steps have left of a device."""
+    left: int  # The bytes that were still free at this process's highest known peak.
+    has_run_out: bool  # An allocation has failed since the learner was created.
+    # The last step's memory is still cached. A script that empties the cache may also have reset the peak.
+    is_certain: bool
 
 
 class Placement:
@@ -41,19 +50,13 @@ class Placement:
             self.on_device = host_share * MARGIN > 1 and device_share < host_share
             self.may_move = self.on_device or not self._is_large
 
-    def after_step(self, device_left: int, has_run_out: bool) -> bool:
-        """Return whether the copies should move. Call `moved` if they have.
-
-        Args:
-            device_left: The bytes that were still free on the device at the peak of this process.
-            has_run_out: Whether an allocation on the device has failed since the learner was created.
-        """
+    def after_step(self, room: Room) -> bool:
+        """Return whether the copies should move. Call `moved` if they have."""
         self._steps += 1
-        is_tight = has_run_out or device_left + self.size * self.on_device < MARGIN * self.size
-        if self._steps < MEASURED_STEPS and not is_tight:
-            return False
-        self.may_move = not is_tight
-        return is_tight == self.on_device
+        if room.has_run_out or room.left + self.size * self.on_device < MARGIN * self.size:
+            self.may_move = False
+            return self.on_device
+        return not self.on_device and room.is_certain and self._steps >= MEASURED_STEPS
 
     def moved(self) -> None:
         self.on_device = not self.on_device

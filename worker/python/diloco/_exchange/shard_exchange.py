@@ -105,7 +105,7 @@ class ShardExchange(Tasks):
             return
         with self._own_modes():
             if placement.may_move:
-                must_move = placement.after_step(*device.memory_left())
+                must_move = placement.after_step(device.room())
                 if must_move and (not placement.on_device or placement.size < devices.host_memory_left()):
                     self._move_copies(device)
             if not placement.on_device:
