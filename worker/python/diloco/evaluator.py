@@ -1,8 +1,6 @@
 """An evaluator in the user's own code: follows the ensemble's parameters and reports their validation loss."""
 from __future__ import annotations
 
-from typing import Any
-
 from ._core import library
 from ._core.evaluator import BaseEvaluator
 from ._model import stages
@@ -26,8 +24,6 @@ class Evaluator(BaseEvaluator, Member):
         super().__init__(model, library.EVALUATOR, group=group, masters=masters, buffers=buffers, embeddings=embeddings,
                          bounds=bounds)
 
-    def report(self, loss: Any, sequences: int = 1) -> None:
-        """Reports the validation loss of the parameters as they are now, measured on so many sequences."""
-        super().report(loss, sequences)
+    def _end_evaluation(self) -> None:
         if self.in_job and self.ended is None and not self._exchange.is_closed:
             self._exchange.end_step()

@@ -37,3 +37,7 @@ class BaseEvaluator(BaseMember):
         """Reports the validation loss of the parameters as they are now, measured on so many sequences."""
         if self._link is not None:
             self._link.call("report", float(loss), int(sequences))
+        self._end_evaluation()
+
+    def _end_evaluation(self) -> None:
+        """Runs on every rank, when the memory that an evaluation needs is known."""
