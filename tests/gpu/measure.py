@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures on one GPU what a job adds to a script's time and memory, and the loss of a job of four learners.
 
-`cost` runs the rows of COSTS, and `loss` compares the losses. Each takes under ten minutes on an H200."""
+`cost` runs the rows of COSTS, and `loss` compares the losses. Each is sized for ten minutes on an H200."""
 import argparse
 import concurrent.futures
 import dataclasses
