@@ -23,7 +23,7 @@ ELSEWHERE = {
     "test_python_rereading.py": ["a replacement will reread", "has been rereading"],
     "test_audit.c": ["never trained on", "training.stage: pretraining"],
     "test_python_loop.py": ["joined the running job without"],
-    "scenarios.py": ["coverage is not checked"], "optimizer_rows.py": ["neither handed to joiners nor saved"],
+    "lib/scenarios.py": ["coverage is not checked"], "optimizer_rows.py": ["neither handed to joiners nor saved"],
     "test_python_checks.py": ["data_parallel=N", "ranks hold different values"],
     "test_python_model.py": ["looks like a mask", "after the end of the job"],
     "test_python_resize.py": ["but the job's budget lasts about", "drifted"],
