@@ -385,6 +385,10 @@ static enum dl_rc ask_syncer(struct op_cluster *cluster, struct question questio
 {
     struct answer answer = {.rc = DL_AGAIN};
     ask_pods(cluster, &question, &answer);
+    if (answer.rc == DL_ENOTFOUND && answer.is_from_pod) {
+        return dl_err_set(err, DL_EUNSUPPORTED, "the image of syncer %u of job %s is too old for this command",
+                          question.first_shard, cluster->job);
+    }
     if (answer.rc != DL_OK) {
         return explain_silence(cluster, question.first_shard, &answer, err);
     }
