@@ -21,7 +21,7 @@ FRAGMENTS_DEFAULT = 24
 FRAGMENTS_IN_FLIGHT = 5  # As float32: snapshots, pushes and updates, at their peak.
 FRAGMENTS_PER_SYNCER = 2  # Each further syncer sends a joiner's rank 0 so many more at once.
 HOST_REMEDY = "raise the learner's memory limit, or spread it over more hosts"
-DEVICE_REMEDY = "raise sync.fragments, or give the learner enough host memory for the base copy"
+DEVICE_REMEDY = "raise sync.fragments, or keep the base copy in host memory with DILOCO_BASE_COPY=host"
 
 
 @dataclasses.dataclass(frozen=True)

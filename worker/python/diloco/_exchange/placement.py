@@ -5,7 +5,7 @@ host memory, and move to the GPU once the script's steps have left twice their s
 more than that margin allows, they return to the host for good. Each rank decides for itself.
 
 Nothing can be moved in the middle of a step, and a later phase such as generation may need much more than the steps
-did. So a large base copy stays in host memory in any case."""
+did. So a large base copy stays in host memory, unless the host is too short of memory for it."""
 from __future__ import annotations
 
 import os
