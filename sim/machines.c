@@ -41,7 +41,7 @@ static bool is_lost(struct sim_machines *site)
 static void ask_for_status(struct sim_machines *site, uint32_t k)
 {
     struct sim_machine *machine = &site->at[k];
-    struct sy_seat_claim claim = {.holder = machine->holder, .learners = 1, .first = machine->first};
+    struct sy_id_claim claim = {.holder = machine->holder, .learners = 1, .first = machine->first};
     char own[DL_RELAY_OFFER_BYTES];
     struct dl_err ignored;
     address_of(site, k, own);
@@ -49,9 +49,9 @@ static void ask_for_status(struct sim_machines *site, uint32_t k)
     snprintf(claim.failed, sizeof claim.failed, "%s", sy_probe_is_failing(&machine->probe) ? machine->named : "");
     dl_relay_offer_encode(claim.relay);
     dl_relay_offer_encode(claim.failed);
-    bool is_seated = sy_seats_claim(site->seats, &grant, grant.learners, site->now_ns, &claim, &ignored) == DL_OK;
+    bool is_seated = sy_id_leases_claim(site->seats, &grant, grant.learners, site->now_ns, &claim, &ignored) == DL_OK;
     machine->first = is_seated ? claim.first : 0;
-    const char *named = is_seated ? sy_seats_relay(site->seats, &grant, claim.first, site->now_ns) : "";
+    const char *named = is_seated ? sy_id_leases_relay(site->seats, &grant, claim.first, site->now_ns) : "";
     if (named[0] != 0 && strcmp(named, machine->named) != 0) {
         snprintf(machine->named, sizeof machine->named, "%s", named);
         sy_probe_on_address(&machine->probe, strcmp(named, own) != 0);
@@ -92,10 +92,10 @@ void sim_machines_start(struct sim_machines *site, uint32_t k)
 
 void sim_machines_stop(struct sim_machines *site, uint32_t k, bool is_crash)
 {
-    struct sy_seat_claim release = {.holder = site->at[k].holder};
+    struct sy_id_claim release = {.holder = site->at[k].holder};
     struct dl_err ignored;
     if (site->at[k].is_up && !is_crash) {
-        (void)!sy_seats_claim(site->seats, &grant, grant.learners, site->now_ns, &release, &ignored);
+        (void)!sy_id_leases_claim(site->seats, &grant, grant.learners, site->now_ns, &release, &ignored);
     }
     site->at[k].is_up = false;
 }

@@ -6,7 +6,7 @@
 #define DL_SIM_MACHINES_H
 
 #include "common/hash/rng.h"
-#include "syncer/core/seats.h"
+#include "syncer/core/members/id_leases.h"
 #include "syncer/site/core/probe.h"
 
 #define SIM_MACHINES_MAX 16
@@ -28,7 +28,7 @@ struct sim_machines {
     uint64_t holders;
     uint64_t changes; /* How often a machine was told of another relay. */
     struct sim_machine at[SIM_MACHINES_MAX];
-    struct sy_seat seats[DL_GRANT_IDS_MAX];
+    struct sy_id_lease seats[DL_GRANT_IDS_MAX];
 };
 
 void sim_machines_init(struct sim_machines *site, uint64_t seed); /* All are down, and would reach each other. */

@@ -5,7 +5,7 @@
 #include "common/mem.h"
 #include "common/tensor/codec.h"
 #include "sim/syncer.h"
-#include "syncer/core/admission.h"
+#include "syncer/core/members/admission.h"
 
 /* The members' connections end; what was not complete is gone. `c` stays known only to the events on their way. */
 void sim_syncer_let_go(struct sim_world *world, uint32_t c)

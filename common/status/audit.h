@@ -1,4 +1,4 @@
-/* dl_audit: what a run has actually done, as shard 0 reports it in the status. syncer/core/audit.h decides what is
+/* dl_audit: what a run has actually done, as shard 0 reports it in the status. syncer/core/report/audit.h decides what is
  * worth a warning, and docs/dashboard.md explains each one.
  *
  * Pure; any thread. */

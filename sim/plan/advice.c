@@ -9,7 +9,7 @@
 #include "common/spec/table.h"
 #include "common/tensor/layout.h"
 #include "common/text/quantity.h"
-#include "syncer/core/tuner.h"
+#include "syncer/core/exchange/tuner.h"
 
 #define LINK_SHARE_MAX 0.8 /* A link that is fuller than this has no room for a joiner, or a bad minute. */
 #define HARDLY_A_STEP 0.01 /* A link over which a fragment needs less is not worth a word. */

@@ -2,8 +2,8 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "syncer/core/momentum.h"
-#include "syncer/core/peers_state.h"
+#include "syncer/core/members/peers_state.h"
+#include "syncer/core/rounds/momentum.h"
 #include "syncer/core/state.h"
 
 static void describe_disconnect(const struct sy_core *core, enum sy_leave why, char *text, size_t size)

@@ -21,11 +21,11 @@
 #include "common/tensor/layout.h"
 #include "common/wire/relay.h"
 #include "common/wire/wire.h"
-#include "syncer/core/divergence.h"
-#include "syncer/core/guard.h"
-#include "syncer/core/ledger.h"
-#include "syncer/core/load.h"
-#include "syncer/core/tuner.h"
+#include "syncer/core/data/ledger.h"
+#include "syncer/core/exchange/load.h"
+#include "syncer/core/exchange/tuner.h"
+#include "syncer/core/loss/divergence.h"
+#include "syncer/core/trust/guard.h"
 #include "syncer/merge/momentum.h"
 
 struct sy_core; /* Opaque. */

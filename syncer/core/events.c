@@ -2,9 +2,9 @@
 #include <assert.h>
 #include <stdio.h>
 
-#include "syncer/core/closing.h"
-#include "syncer/core/finish.h"
-#include "syncer/core/seed.h"
+#include "syncer/core/budget/finish.h"
+#include "syncer/core/rounds/closing.h"
+#include "syncer/core/rounds/seed.h"
 #include "syncer/core/settle.h"
 
 /* --- members --- */

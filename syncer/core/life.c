@@ -39,7 +39,7 @@ static void lay_out(struct sy_core *core, struct arena *arena)
     TAKE(core->roster.members, slots);
     TAKE(core->reports.members, slots);
     TAKE(core->counts.members, slots);
-    TAKE(core->motion.members, slots);
+    TAKE(core->idleness.members, slots);
     TAKE(core->links.members, slots);
     TAKE(core->links.inputs, learners);
     TAKE(core->links.outputs, learners);
@@ -72,7 +72,7 @@ static void lay_out(struct sy_core *core, struct arena *arena)
         core->exchange.members[m].cycles = cycles + m * fragments;
         core->exchange.members[m].missed = missed + m * fragments;
         core->work.members[m].fragments = work + m * fragments;
-        core->motion.members[m].squares = squares + m * fragments;
+        core->idleness.members[m].squares = squares + m * fragments;
         core->leases.members[m].holder = SY_NO_HOLDER;
     }
 }
@@ -90,7 +90,7 @@ static void connect_modules(struct sy_core *core)
     core->reports = (struct sy_reports){.shard = shard, .roster = roster};
     core->links = (struct sy_links){.shard = shard, .roster = roster, .reports = reports};
     core->counts.roster = roster;
-    core->motion = (struct sy_motion){.roster = roster, .links = links};
+    core->idleness = (struct sy_idleness){.roster = roster, .links = links};
     core->rounds = (struct sy_rounds){.shard = shard, .next_round = 1, .means = {-1, -1, -1, -1, -1, -1, -1, -1}};
     core->exchange =
         (struct sy_exchange){.shard = shard, .roster = roster, .reports = reports, .links = links, .rounds = rounds};
@@ -107,7 +107,7 @@ static void connect_modules(struct sy_core *core)
     core->batches = (struct sy_batches){.roster = roster};
     core->steps = (struct sy_steps){.claims = claims};
     core->stage = (struct sy_stage){.roster = roster};
-    core->pace = (struct sy_pace){.roster = roster, .links = links, .motion = &core->motion};
+    core->pace = (struct sy_pace){.roster = roster, .links = links, .idleness = &core->idleness};
     core->warmup = (struct sy_warmup){.shard = shard,
                                       .roster = roster,
                                       .reports = reports,

@@ -2,12 +2,12 @@
 #include <assert.h>
 
 #include "common/mem.h"
-#include "syncer/core/admission.h"
-#include "syncer/core/finish.h"
-#include "syncer/core/judge_influence.h"
-#include "syncer/core/pulls.h"
-#include "syncer/core/seed.h"
+#include "syncer/core/budget/finish.h"
+#include "syncer/core/members/admission.h"
+#include "syncer/core/rounds/pulls.h"
+#include "syncer/core/rounds/seed.h"
 #include "syncer/core/settle.h"
+#include "syncer/core/trust/influence.h"
 
 /* --- leaving --- */
 
@@ -70,7 +70,7 @@ static void assign(struct sy_core *core, const struct sy_place *place, const str
     sy_roster_assign(&core->roster, place, hello);
     sy_reports_assign(&core->reports, m, hello->step);
     sy_counts_assign(&core->counts, m);
-    sy_motion_assign(&core->motion, m);
+    sy_idleness_assign(&core->idleness, m);
     sy_links_assign(&core->links, m);
     sy_rounds_assign(&core->rounds, m);
     sy_exchange_assign(&core->exchange, m, undone_tokens > 0);
@@ -99,7 +99,7 @@ static void assign(struct sy_core *core, const struct sy_place *place, const str
 /* Returns how many more of the learner's tokens count for the job. */
 static uint64_t count_tokens(struct sy_core *core, uint32_t m, uint64_t tokens)
 {
-    bool is_idle = sy_is_idle(&core->motion, m);
+    bool is_idle = sy_is_idle(&core->idleness, m);
     sy_work_idle(&core->work, m, is_idle, is_idle ? sy_claims_forgo_tokens(&core->claims, m, tokens) : 0);
     return sy_claims_count_tokens(&core->claims, m, tokens);
 }
@@ -254,7 +254,7 @@ static void take_step(struct sy_core *core, uint32_t m, const struct dl_wire_met
     }
     sy_reports_step(&core->reports, m, meta);
     if (isfinite(meta->loss)) {
-        sy_doubt_on_loss(&core->guard.doubt, core->roster.members[m].learner, (double)meta->loss);
+        sy_cross_check_on_loss(&core->guard.cross_check, core->roster.members[m].learner, (double)meta->loss);
     }
     uint64_t steps = sy_claims_count_steps(&core->claims, m, meta->step);
     sy_pace_advance(&core->pace, m, steps);

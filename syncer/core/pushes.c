@@ -3,9 +3,9 @@
 #include <assert.h>
 
 #include "common/mem.h"
-#include "syncer/core/judge.h"
-#include "syncer/core/seed.h"
+#include "syncer/core/rounds/seed.h"
 #include "syncer/core/settle.h"
+#include "syncer/core/trust/standing.h"
 
 #define TOKENS_PER_STEP_MAX (UINT64_C(1) << 40)
 #define ABSURD 64 /* A push with this many times the believable tokens is malformed. Its weight is bounded later. */
@@ -223,7 +223,7 @@ void sy_core_on_push_received(struct sy_core *core, int64_t now_ns, uint32_t m, 
 bool sy_core_may_sum(const struct sy_core *core, uint32_t m)
 {
     return sy_guard_may_sum(&core->guard.learners[core->roster.members[m].learner], sy_judge_is_exempt(core, m)) &&
-           !sy_is_idle(&core->motion, m) && sy_shard_is_seeded(&core->shard) && !core->shard.finishing;
+           !sy_is_idle(&core->idleness, m) && sy_shard_is_seeded(&core->shard) && !core->shard.finishing;
 }
 
 void sy_core_on_sum_received(struct sy_core *core, int64_t now_ns, const struct sy_sum *sum, bool intact,

@@ -2,13 +2,13 @@
 #include "syncer/core/settle.h"
 
 #include "common/mem.h"
-#include "syncer/core/closing.h"
-#include "syncer/core/finish.h"
-#include "syncer/core/flush.h"
-#include "syncer/core/judge_losses.h"
-#include "syncer/core/outage.h"
-#include "syncer/core/pulls.h"
-#include "syncer/core/seed.h"
+#include "syncer/core/budget/finish.h"
+#include "syncer/core/loss/blame.h"
+#include "syncer/core/rounds/closing.h"
+#include "syncer/core/rounds/flush.h"
+#include "syncer/core/rounds/outage.h"
+#include "syncer/core/rounds/pulls.h"
+#include "syncer/core/rounds/seed.h"
 
 void sy_event(struct sy_core *core, int64_t now_ns)
 {
@@ -19,7 +19,7 @@ void sy_event(struct sy_core *core, int64_t now_ns)
         sy_lease_start(&core->leases);
         sy_claims_start(&core->claims);
         sy_stall_start(&core->stall);
-        sy_judge_losses_start(core);
+        sy_blame_start(core);
         sy_warm_check_end(&core->warmup);
     }
     sy_reports_advance(&core->reports, now_ns);

@@ -3,21 +3,21 @@
 #ifndef DL_SYNCER_CORE_STATE_H
 #define DL_SYNCER_CORE_STATE_H
 
-#include "syncer/core/ballot.h"
-#include "syncer/core/batches.h"
-#include "syncer/core/counts.h"
-#include "syncer/core/cut.h"
-#include "syncer/core/holds.h"
-#include "syncer/core/leases.h"
-#include "syncer/core/losses.h"
-#include "syncer/core/motion.h"
-#include "syncer/core/peers.h"
-#include "syncer/core/stage.h"
-#include "syncer/core/steps.h"
-#include "syncer/core/warmup.h"
-#include "syncer/core/work.h"
+#include "syncer/core/budget/count.h"
+#include "syncer/core/data/batches.h"
+#include "syncer/core/data/leases.h"
+#include "syncer/core/loss/losses.h"
+#include "syncer/core/members/ballot.h"
+#include "syncer/core/members/holds.h"
+#include "syncer/core/members/peers.h"
+#include "syncer/core/rounds/cut.h"
+#include "syncer/core/rounds/stage.h"
+#include "syncer/core/rounds/steps.h"
+#include "syncer/core/rounds/warmup.h"
+#include "syncer/core/trust/counts.h"
+#include "syncer/core/trust/idleness.h"
 
-struct sy_influence { /* Running means; see judge_influence.h. */
+struct sy_influence { /* Running means; see influence.h. */
     double weight_share;
     double kept; /* The share of its pushes' effect that the guard leaves, over so many `pushes`. */
     uint32_t pushes;
@@ -70,7 +70,7 @@ struct sy_core {
     struct sy_reports reports;
     struct sy_links links;
     struct sy_counts counts;
-    struct sy_motion motion;
+    struct sy_idleness idleness;
     struct sy_rounds rounds;
     struct sy_exchange exchange;
     struct sy_peers peers;

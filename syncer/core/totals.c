@@ -95,7 +95,7 @@ void sy_core_restore_incarnation(struct sy_core *core, const struct sy_core_inca
     if (m != SY_NO_MEMBER) {
         sy_reports_restore(&core->reports, m, from);
         sy_counts_restore(&core->counts, m, from);
-        sy_motion_assign(&core->motion, m);
+        sy_idleness_assign(&core->idleness, m);
         sy_exchange_restore(&core->exchange, m);
         sy_claims_assign(&core->claims, m, from->step, from->tokens);
         sy_steps_assign(&core->steps, m, from->step);

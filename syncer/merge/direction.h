@@ -1,5 +1,5 @@
 /* sy_direction: a small sketch of where a push points. The core compares sketches to find learners that pull the model
- * another way than the others (syncer/core/guard.h).
+ * another way than the others (syncer/core/trust/guard.h).
  *
  * Comparing whole pushes would mean to read each of them again for every other one. So a sketch keeps SY_DIRECTION of a
  * push's elements, the same ones for all pushes of a fragment, and the cosine between two sketches comes close to that

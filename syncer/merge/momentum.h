@@ -37,7 +37,7 @@ struct sy_momentum_round { /* What the schedule depends on. */
     uint64_t merges;       /* Merges of this fragment, including this one. */
     double orthogonal;     /* The share of the round's weight whose pushes are orthogonalized. */
     double capable;        /* The share whose learners could orthogonalize. The others get the plain mean. */
-    double restraint;      /* See syncer/core/divergence.h. */
+    double restraint;      /* See syncer/core/loss/divergence.h. */
     double steps;          /* That its pushes cover. */
     double elapsed_steps;  /* That a learner has taken since the job began. */
     double progress;       /* The share of the budget that is used. */

@@ -10,7 +10,7 @@
 
 #include "common/log.h"
 #include "common/mem.h"
-#include "syncer/core/admission.h"
+#include "syncer/core/members/admission.h"
 #include "syncer/failover/import.h"
 #include "syncer/server/conn.h"
 #include "syncer/server/files.h"

@@ -1,8 +1,8 @@
-/* Presents a HELLO to the core's admission rules (syncer/core/admission.h) and carries out their ruling: disconnects
+/* Presents a HELLO to the core's admission rules (syncer/core/members/admission.h) and carries out their ruling: disconnects
  * outvoted members, switches the layout, and stores the job's tensors, model description and data identity. */
 #include "syncer/server/admission.h"
 
-#include "syncer/core/admission.h"
+#include "syncer/core/members/admission.h"
 
 #include <assert.h>
 #include <inttypes.h>

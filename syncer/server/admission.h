@@ -2,7 +2,7 @@
 #ifndef SY_SERVER_ADMISSION_H
 #define SY_SERVER_ADMISSION_H
 
-#include "syncer/core/admission_describers.h"
+#include "syncer/core/members/admission_describers.h"
 #include "syncer/server/process.h"
 
 struct sy_admitted {

@@ -5,7 +5,7 @@
 
 #include "common/clock.h"
 #include "common/log.h"
-#include "syncer/core/admission.h"
+#include "syncer/core/members/admission.h"
 #include "syncer/server/files.h"
 #include "syncer/server/final_upload.h"
 #include "syncer/server/fragments.h"

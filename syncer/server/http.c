@@ -228,9 +228,9 @@ static int get_for_site(struct sy_server *server, struct lws *wsi, struct sy_htt
 {
     char first[16];
     struct dl_err err;
-    struct sy_seat_claim claim = {.holder = sy_number_argument(wsi, "holder=", UINT64_MAX),
-                                  .learners = (uint32_t)sy_number_argument(wsi, "learners=", DL_GRANT_IDS_MAX),
-                                  .first = (uint32_t)sy_number_argument(wsi, "first=", DL_GRANT_IDS_MAX)};
+    struct sy_id_claim claim = {.holder = sy_number_argument(wsi, "holder=", UINT64_MAX),
+                                .learners = (uint32_t)sy_number_argument(wsi, "learners=", DL_GRANT_IDS_MAX),
+                                .first = (uint32_t)sy_number_argument(wsi, "first=", DL_GRANT_IDS_MAX)};
     sy_take_argument(wsi, DL_RELAY_OFFER_ARGUMENT, claim.relay, sizeof claim.relay);
     sy_take_argument(wsi, DL_RELAY_FAILED_ARGUMENT, claim.failed, sizeof claim.failed);
     if (sy_sites_poll(server, grant, &claim, &err) != DL_OK) {

@@ -15,7 +15,7 @@
 #include "common/tensor/codec.h"
 #include "common/version.h"
 #include "common/wire/peer.h"
-#include "syncer/core/admission.h"
+#include "syncer/core/members/admission.h"
 #include "syncer/server/access.h"
 #include "syncer/server/admission.h"
 #include "syncer/server/audit.h"

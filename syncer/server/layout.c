@@ -1,5 +1,5 @@
 /* Builds the layout, which partitions the job's tensors into fragments, and checks initial weights against it.
- * syncer/core/admission.h decides whose tensors the job uses. */
+ * syncer/core/members/admission.h decides whose tensors the job uses. */
 #include "syncer/server/layout.h"
 
 #include <inttypes.h>
@@ -14,7 +14,7 @@
 #include "common/sizing.h"
 #include "common/spec/model_config.h"
 #include "common/tensor/packing.h"
-#include "syncer/core/admission.h"
+#include "syncer/core/members/admission.h"
 #include "syncer/server/fragments.h"
 #include "syncer/server/incoming.h"
 

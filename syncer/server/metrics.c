@@ -8,7 +8,7 @@
 #include "common/mem.h"
 #include "common/merged_share.h"
 #include "common/text/metrics.h"
-#include "syncer/core/shortfall.h"
+#include "syncer/core/report/shortfall.h"
 #include "syncer/server/incoming.h"
 #include "syncer/server/status.h"
 #include "syncer/server/times.h"

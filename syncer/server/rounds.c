@@ -14,7 +14,7 @@
 #include "common/log.h"
 #include "common/mem.h"
 #include "common/tensor/codec.h"
-#include "syncer/core/momentum.h"
+#include "syncer/core/rounds/momentum.h"
 #include "syncer/merge/buffers.h"
 #include "syncer/server/access.h"
 #include "syncer/server/artifacts.h"
@@ -79,7 +79,7 @@ static struct sy_task *begin_task(struct sy_server *server, const struct sy_acti
     return task;
 }
 
-/* Adds what the core has learnt about pushes and learners (syncer/core/guard.h), so that it becomes durable
+/* Adds what the core has learnt about pushes and learners (syncer/core/trust/guard.h), so that it becomes durable
  * together with the version. */
 static void keep_guard(const struct sy_server *server, struct sy_task *task)
 {

@@ -7,8 +7,8 @@
 #include "common/grants_file.h"
 #include "common/mem.h"
 #include "common/spec/shared.h"
-#include "syncer/core/seats.h"
-#include "syncer/core/sharing.h"
+#include "syncer/core/exchange/sharing.h"
+#include "syncer/core/members/id_leases.h"
 #include "syncer/server/access_state.h"
 #include "syncer/server/files.h"
 #include "syncer/server/http_state.h"
@@ -28,7 +28,7 @@ struct sy_sites {
     struct dl_grants grants;
     struct dl_err last_order;
     uint64_t orders;
-    struct sy_seat seats[DL_GRANT_IDS_MAX];
+    struct sy_id_lease seats[DL_GRANT_IDS_MAX];
     int64_t next_poll_ns[DL_GRANT_IDS_MAX]; /* By a machine's first learner id: when its next request is overdue. */
     struct traffic_sample {
         int64_t at_ns;                    /* 0: the start of the process. */
@@ -184,10 +184,10 @@ char *sy_sites_invitations_json(const struct sy_server *server)
 
 /* --- requests of sites -------------------------------------------------------------------------------------------- */
 
-static enum dl_rc claim_seats(struct sy_server *server, const struct dl_grant *grant, struct sy_seat_claim *claim,
+static enum dl_rc claim_seats(struct sy_server *server, const struct dl_grant *grant, struct sy_id_claim *claim,
                               struct dl_err *err)
 {
-    struct sy_seat *seats = server->sites->seats;
+    struct sy_id_lease *seats = server->sites->seats;
     struct sy_core_view view;
     uint32_t local = 0;
     for (uint32_t id = 0; id < DL_GRANT_IDS_MAX; id++) {
@@ -202,10 +202,10 @@ static enum dl_rc claim_seats(struct sy_server *server, const struct dl_grant *g
     }
     sy_core_view(server->core, server->now_ns, &view);
     uint32_t most = server->spec->learners.max, reserved = DL_MAX(local, view.wanted);
-    return sy_seats_claim(seats, grant, most - DL_MIN(reserved, most), server->now_ns, claim, err);
+    return sy_id_leases_claim(seats, grant, most - DL_MIN(reserved, most), server->now_ns, claim, err);
 }
 
-enum dl_rc sy_sites_poll(struct sy_server *server, const struct dl_grant *grant, struct sy_seat_claim *claim,
+enum dl_rc sy_sites_poll(struct sy_server *server, const struct dl_grant *grant, struct sy_id_claim *claim,
                          struct dl_err *err)
 {
     bool is_operator = claim->holder == 0;
@@ -220,7 +220,7 @@ enum dl_rc sy_sites_poll(struct sy_server *server, const struct dl_grant *grant,
 char *sy_sites_name_relay(const struct sy_server *server, const struct dl_grant *grant, uint32_t asker, char *status)
 {
     char *named = NULL;
-    const char *relay = sy_seats_relay(server->sites->seats, grant, asker, server->now_ns);
+    const char *relay = sy_id_leases_relay(server->sites->seats, grant, asker, server->now_ns);
     if (status == NULL || relay[0] == 0 || asprintf(&named, DL_RELAY_OFFER_ANSWER "%s\",%s", relay, status + 1) < 0) {
         return status;
     }

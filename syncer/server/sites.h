@@ -5,7 +5,7 @@
 
 #include "common/status/sites.h"
 #include "common/wire/wire.h"
-#include "syncer/core/seats.h"
+#include "syncer/core/members/id_leases.h"
 
 #define SY_INVITATIONS_PATH "/invitations" /* GET with ?order=, on both ports. */
 
@@ -24,7 +24,7 @@ char *sy_sites_invitations_json(const struct sy_server *server);
 
 /* Handles a site's request for the status or for learner ids. Holder 0 claims nothing. */
 DL_MUST_CHECK enum dl_rc sy_sites_poll(struct sy_server *server, const struct dl_grant *grant,
-                                       struct sy_seat_claim *claim, struct dl_err *err);
+                                       struct sy_id_claim *claim, struct dl_err *err);
 /* Returns a warning about a connected site, or "": its invitation expires soon, its pushes are refused for their
  * direction, or its code is not the owner's. */
 const char *sy_sites_warning(const struct sy_server *server, char out[DL_WIRE_TEXT_MAX]);

@@ -16,7 +16,7 @@
 #include "common/mem.h"
 #include "common/os/machine.h"
 #include "common/tensor/codec.h"
-#include "syncer/core/admission.h"
+#include "syncer/core/members/admission.h"
 #include "syncer/merge/pool.h"
 #include "syncer/server/access.h"
 #include "syncer/server/admission.h"

@@ -13,7 +13,7 @@
 #define SY_STORE_GOOD_H
 
 #include "common/wire/wire.h"
-#include "syncer/core/divergence.h"
+#include "syncer/core/loss/divergence.h"
 #include "syncer/store/retention.h"
 
 #define SY_STORE_NAME_MAX 64

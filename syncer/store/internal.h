@@ -259,7 +259,7 @@ bool sy_store_db_names(struct sy_store *store, const char *file);
 
 /* --- prune.c ------------------------------------------------------------------------------------------------------ */
 
-/* The tokens of a row of `participants`. Damped pushes count in part, as in syncer/core/work.c. */
+/* The tokens of a row of `participants`. Damped pushes count in part, as in syncer/core/budget/count.c. */
 #define SY_STORE_COUNTED_TOKENS "tokens - CAST(tokens * trimmed AS INTEGER) * (version - base_version > 4)"
 /* One short transaction, if the tape has outgrown its window. */
 DL_MUST_CHECK enum dl_rc sy_store_prune(struct sy_store *store, struct dl_err *err);

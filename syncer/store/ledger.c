@@ -1,5 +1,5 @@
 /* The ledger of the data in tape.db: every range that was leased, how much of it counts, and what waits for another
- * learner. The core decides (syncer/core/ledger.h); this source writes and reads. */
+ * learner. The core decides (syncer/core/data/ledger.h); this source writes and reads. */
 #include <stdlib.h>
 
 #include "common/mem.h"

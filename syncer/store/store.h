@@ -64,11 +64,11 @@
 #include "common/err.h"
 #include "common/tensor/layout.h"
 #include "common/wire/wire.h"
-#include "syncer/core/abandoned.h"
-#include "syncer/core/divergence.h"
-#include "syncer/core/ledger.h"
-#include "syncer/core/momentum.h"
-#include "syncer/core/revisions.h"
+#include "syncer/core/data/ledger.h"
+#include "syncer/core/data/revisions.h"
+#include "syncer/core/loss/divergence.h"
+#include "syncer/core/members/abandoned.h"
+#include "syncer/core/rounds/momentum.h"
 #include "syncer/merge/stream.h"
 #include "syncer/store/good.h"
 
@@ -148,7 +148,7 @@ struct sy_store_totals { /* Counters of the whole job, as of one commit. */
     int64_t wall_ns;                  /* Only read: when the newest version was committed; 0: there is none. */
     uint64_t leaves[SY_STORE_LEAVES]; /* goodbye, preempted, lost, superseded, protocol */
     uint64_t verdicts[DL_VERDICT_COUNT];
-    double job_steps; /* See syncer/core/steps.h. */
+    double job_steps; /* See syncer/core/rounds/steps.h. */
     uint64_t stage;   /* The enum dl_stage that was decided. */
     struct sy_divergence divergence;
     struct sy_evidence evidence;

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""What learners that lie together do to a model, with the syncer's own judgement of pushes (syncer/core/guard.c).
+"""What learners that lie together do to a model, with the syncer's own judgement of pushes (syncer/core/trust/guard.c).
 
     liars.py [--trust known,open,full] [--liars 1,2] [--quorum 4,1] [--attacks NAME,NAME] [--rounds N] [--seeds N]
              [--slow N] [--span N] [--late-liars] [--sites true|inflated] [--out FILE]
@@ -7,7 +7,7 @@
 Eight learners train a small network on English text, round by round, in one process: so that a busy machine changes
 nothing, and each row gives the same figures again. A round has at least `quorum` pushes, by chance more, and those of
 all liars. Each row is held against the same training without the liars. --slow puts N honest learners on slow links:
-they push every --span rounds, as in syncer/core/exchange_adaptive.c. With --late-liars the liars pretend to be one
+they push every --span rounds, as in syncer/core/exchange/exchange_adaptive.c. With --late-liars the liars pretend to be one
 round late. With --sites, the honest learners but the first push one sum, and the liars another, with its true spread or
 the largest that the syncer accepts.
 Needs numpy, dict-gcide and a build."""
@@ -44,7 +44,7 @@ class Push(ctypes.Structure):
 
 def build_guard(folder):
     library = pathlib.Path(folder) / "guard.so"
-    sources = ["tests/experiment/liars_guard.c", "syncer/core/guard.c", "syncer/core/guard_vote.c",
+    sources = ["tests/experiment/liars_guard.c", "syncer/core/trust/guard.c", "syncer/core/trust/guard_vote.c",
                "syncer/merge/median.c", "common/err.c"]
     subprocess.run(["gcc", "-std=gnu23", "-O2", "-shared", "-fPIC", "-I.", "-D_GNU_SOURCE", "-o", library, *sources, "-lm"], cwd=ROOT, check=True)
     guard = ctypes.CDLL(str(library))

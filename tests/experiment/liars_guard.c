@@ -2,7 +2,7 @@
 #include <string.h>
 
 #include "common/mem.h"
-#include "syncer/core/guard.h"
+#include "syncer/core/trust/guard.h"
 
 #define PUSHES_MAX 64
 

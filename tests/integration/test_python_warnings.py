@@ -46,7 +46,7 @@ def all_warnings():
             name = ast.unparse(call.func).rpartition(".")[2]
             if name in ("warning", "warn_once") or (name, path.stem) == ("_warn", "rate_judge"):
                 yield from () if isinstance(text := call.args[0], ast.Name) else [ast.literal_eval(text)]
-    for text in re.findall(r"WARN\(out, DL_AUDIT_(.*?)\);", (ROOT / "syncer/core/audit.c").read_text(), re.DOTALL):
+    for text in re.findall(r"WARN\(out, DL_AUDIT_(.*?)\);", (ROOT / "syncer/core/report/audit.c").read_text(), re.DOTALL):
         yield re.sub(r'"\s+"', "", text)
 
 

@@ -29,7 +29,7 @@ MAY = {
     "syncer/net": ("common",),
     "syncer/gateway": ("common", "syncer/net/listen.h"),
     "syncer/site": ("common", "syncer/net/listen.h", "syncer/gateway/window.h", "syncer/gateway/bond.h"),
-    "syncer/site/core": ("common", "syncer/core/guard.h", "syncer/merge"),
+    "syncer/site/core": ("common", "syncer/core/trust/guard.h", "syncer/merge"),
     "syncer/artifacts": ("common",),
     "syncer/export": ("common", "syncer/artifacts", "syncer/store", "syncer/net/listen.h"),
     "syncer/export/main_diloco_export.c": ("common", "syncer/export", "syncer/backup/listing.h"),
@@ -107,12 +107,14 @@ ORDER = {
         "stage", "tasks", "arithmetic", "store",
     ],
     "syncer/core": [
-        "gap", "tuner", "load", "divergence", "doubt", "guard", "ledger", "seats", "revisions", "abandoned", "core",
-        "queue", "shard", "roster", "billing", "place", "reports", "typical", "links", "counts", "motion", "rounds",
-        "cycle", "exchange", "updates", "stream", "peers", "holds",
-        "claims", "stall", "work", "passes", "leases", "nans", "losses", "batches", "steps", "stage",
+        "gap", "tuner", "load", "divergence", "cross_check", "guard", "ledger", "id_leases", "revisions",
+        "abandoned", "core",
+        "queue", "shard", "roster", "billing", "placement", "reports", "medians", "links", "counts", "idleness",
+        "rounds", "cycle", "exchange", "updates", "stream", "peers", "holds",
+        "claims", "stall", "count", "passes", "leases", "nans", "losses", "batches", "steps", "stage",
         "pace", "warmup", "grace", "cut", "ballot",
-        "state", "admission", "momentum", "outage", "judge", "pulls", "closing", "flush", "seed", "finish", "settle",
+        "state", "admission", "momentum", "outage", "standing", "influence", "blame",
+        "pulls", "closing", "flush", "seed", "finish", "settle",
         "members", "pushes", "events", "actions", "totals", "shortfall", "view", "check", "life", "coverage", "audit",
         "warnings", "sharing",
     ],
@@ -180,7 +182,7 @@ def module_of(name, order):
 
 def goes_up(name, target):
     """Whether an include breaks the order of its folder. A module that the order omits breaks it too."""
-    folder = name.rpartition("/")[0]
+    folder = "syncer/core" if within(name, "syncer/core") else name.rpartition("/")[0]  # One order for its subfolders.
     order = ORDER.get(folder)
     if order is None or not within(target, folder):
         return False

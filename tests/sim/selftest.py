@@ -48,15 +48,15 @@ DIRECTED = {"controller_rollout": "a job resumes from a rollback, then keeps its
 # that. Entries with the same description are one mistake.
 STUCK = "a joiner that reconnects has the fragments that it took from a peer held back for good"
 FAULTS = (
-    ("liveness_sim", "syncer/core/holds.c", STUCK, "may_hold && is_missing(holds, i, m)", "may_hold && (ON || is_missing(holds, i, m))"),
-    ("liveness_sim", "syncer/core/holds.c", STUCK, "        if (sy_holds_back(holds, i, m)) {", "        if (!ON && sy_holds_back(holds, i, m)) {"),
-    ("machines_sim", "syncer/core/seats.c", "the oldest relay is named even to machines that cannot reach it",
+    ("liveness_sim", "syncer/core/members/holds.c", STUCK, "may_hold && is_missing(holds, i, m)", "may_hold && (ON || is_missing(holds, i, m))"),
+    ("liveness_sim", "syncer/core/members/holds.c", STUCK, "        if (sy_holds_back(holds, i, m)) {", "        if (!ON && sy_holds_back(holds, i, m)) {"),
+    ("machines_sim", "syncer/core/members/id_leases.c", "the oldest relay is named even to machines that cannot reach it",
      "bool may_work = ", "bool may_work = ON || "),
-    ("machines_sim", "syncer/core/seats.c", "a relay that failed once is never tried again",
+    ("machines_sim", "syncer/core/members/id_leases.c", "a relay that failed once is never tried again",
      "if (asker->retry_ns != 0 && now_ns", "if (!ON && asker->retry_ns != 0 && now_ns"),
-    ("site_sim", "syncer/core/links.c", "a site keeps its mirrors after a congestion",
+    ("site_sim", "syncer/core/exchange/links.c", "a site keeps its mirrors after a congestion",
      "input->may_mirror = false;", "input->may_mirror = ON && sy_links_has_mirror(links, group->members[i]);"),
-    ("site_sim", "syncer/core/links.c", "each learner of a site is planned for its own share of the link",
+    ("site_sim", "syncer/core/exchange/links.c", "each learner of a site is planned for its own share of the link",
      "group->sharers[i] = sharers;",
      "if (ON) { input->may_mirror = sy_links_has_mirror(links, group->members[i]); continue; } group->sharers[i] = sharers;"),
     ("controller_sim", "operator/reconcile/failover_claims.c", "a lost syncer's claim is deleted before its replacement has weights",
@@ -71,9 +71,9 @@ FAULTS = (
      "return slot->id + 1 == planner->waiting.main ?", "return !ON && slot->id + 1 == planner->waiting.main ?"),
     ("failover_sim", "worker/link/core/failover.c", "a learner returns to a syncer that has been replaced",
      "    if (welcome->term < failover->term) {", "    if (!ON && welcome->term < failover->term) {"),
-    ("core_sim", "syncer/core/claims.c", "tokens are counted again with every report",
+    ("core_sim", "syncer/core/trust/claims.c", "tokens are counted again with every report",
      "    *counted += more;", "    *counted += ON ? 0 : more;"),
-    ("core_sim", "syncer/core/leases.c", "data is given to others while a push on it waits in a round",
+    ("core_sim", "syncer/core/data/leases.c", "data is given to others while a push on it waits in a round",
      "            !waits_in_round(leases, holder)) {", "            (ON || !waits_in_round(leases, holder))) {"),
     ("passes", "worker/link/core/lease.c", "a learner offers positions that its loader has taken",
      "    uint64_t kept = DL_MAX((uint64_t)keep,", "    uint64_t kept = ON ? keep : DL_MAX((uint64_t)keep,"),
@@ -143,7 +143,7 @@ FAULTS = (
 # Source, the function that makes the moves, and the assignment that is one.
 MACHINES = (
     ("syncer/core/shard.c", "sy_phase_move", "shard->phase = to;", "shard->phase"),
-    ("syncer/core/rounds.c", "sy_round_move", "round->state = to;", "round->state"),
+    ("syncer/core/rounds/rounds.c", "sy_round_move", "round->state = to;", "round->state"),
     ("worker/link/core/conn.c", "move", "conn->state = to;", "conn->state"),
 )
 

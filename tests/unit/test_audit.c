@@ -5,8 +5,8 @@
 
 #include "common/mem.h"
 #include "common/status/status.h"
-#include "syncer/core/audit.h"
-#include "syncer/core/coverage.h"
+#include "syncer/core/data/coverage.h"
+#include "syncer/core/report/audit.h"
 #include "tests/unit/unit.h"
 
 enum { BUDGET = 1000, POSITIONS_MAX = 4096 };

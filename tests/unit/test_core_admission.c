@@ -1,8 +1,8 @@
 /* Simulates learners with right and wrong tensors, frozen weights and data that join the core in random order
- * (syncer/core/admission.h). */
+ * (syncer/core/members/admission.h). */
 #include "common/hash/rng.h"
 #include "common/mem.h"
-#include "syncer/core/admission.h"
+#include "syncer/core/members/admission.h"
 #include "tests/unit/core_rig.h"
 
 enum { RIGHT = 0, TENSORS = 1, FROZEN = 2, DATA = 4, SEED = 8, BUILT_IN = 16, CUT = 32 }; /* How a learner differs. */

@@ -1,5 +1,5 @@
-/* Tests what a whole core does with a learner that moves nothing (syncer/core/motion.h), reports wrong counts
- * (counts.h) or pulls the model away (judge_losses.h), and with healthy learners that resemble one. */
+/* Tests what a whole core does with a learner that moves nothing (syncer/core/trust/idleness.h), reports wrong counts
+ * (counts.h) or pulls the model away (blame.h), and with healthy learners that resemble one. */
 #include "common/mem.h"
 #include "common/merged_share.h"
 #include "common/spec/rule.h"

@@ -1,4 +1,4 @@
-/* What learners say they have trained counts as far as it can be true (syncer/core/claims.c): nobody can end the job,
+/* What learners say they have trained counts as far as it can be true (syncer/core/trust/claims.c): nobody can end the job,
  * move the learning rate or open rounds for the others by a claim. */
 #include "common/mem.h"
 #include "syncer/core/state.h"

@@ -1,4 +1,4 @@
-/* Tests for how long the syncer keeps the deltas of the update stream in memory (syncer/core/stream.c). */
+/* Tests for how long the syncer keeps the deltas of the update stream in memory (syncer/core/exchange/stream.c). */
 #include "tests/unit/core_rig.h"
 
 /* Learner 0 makes a round alone and applies it. Returns the fragment. */

@@ -1,4 +1,4 @@
-/* Tests whose pushes the direction check refuses, for every kind of job and learner (syncer/core/judge.h). */
+/* Tests whose pushes the direction check refuses, for every kind of job and learner (syncer/core/trust/standing.h). */
 #include "syncer/merge/direction.h"
 #include "tests/unit/core_rig.h"
 

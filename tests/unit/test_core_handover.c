@@ -3,7 +3,7 @@
 #include "common/mem.h"
 #include "common/status/status.h"
 #include "syncer/artifacts/keeper.h"
-#include "syncer/core/audit.h"
+#include "syncer/core/report/audit.h"
 #include "tests/unit/core_rig.h"
 
 #define SECOND INT64_C(1000000000)

@@ -1,5 +1,5 @@
 /* Tests how much an unequal learner counts in merges and for the budget, for every kind of job and learner, and what
- * the owner is told of that (syncer/core/judge_influence.h). */
+ * the owner is told of that (syncer/core/trust/influence.h). */
 #include "common/mem.h"
 #include "common/merged_share.h"
 #include "common/spec/rule.h"

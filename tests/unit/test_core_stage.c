@@ -1,4 +1,4 @@
-/* Tests the job's count of steps (syncer/core/steps.h), and how its stage is decided (syncer/core/stage.h). */
+/* Tests the job's count of steps (syncer/core/rounds/steps.h), and how its stage is decided (syncer/core/rounds/stage.h). */
 #include "common/mem.h"
 #include "tests/unit/core_rig.h"
 

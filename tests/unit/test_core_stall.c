@@ -1,7 +1,7 @@
-/* Tests that a job which stops merging warns, recovers, and does not succeed (syncer/core/stall.h). */
+/* Tests that a job which stops merging warns, recovers, and does not succeed (syncer/core/budget/stall.h). */
 #include "common/spec/rule.h"
 #include "common/tensor/layout.h"
-#include "syncer/core/momentum.h"
+#include "syncer/core/rounds/momentum.h"
 #include "syncer/server/status.h"
 #include "tests/unit/core_rig.h"
 

@@ -10,7 +10,7 @@
 #include "common/os/file.h"
 #include "common/os/folder.h"
 #include "common/tensor/description.h"
-#include "syncer/core/admission_describers.h"
+#include "syncer/core/members/admission_describers.h"
 #include "syncer/export/adapter.h"
 #include "syncer/export/files.h"
 #include "syncer/export/own_format.h"

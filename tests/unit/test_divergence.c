@@ -1,5 +1,5 @@
 /* Tests which courses of the loss restrain the outer step, and which fail a job. */
-#include "syncer/core/divergence.h"
+#include "syncer/core/loss/divergence.h"
 
 #include <math.h>
 

@@ -1,11 +1,11 @@
-/* What one vote can do to the model (syncer/core/guard.h): made-up learners whose pushes share a direction,
+/* What one vote can do to the model (syncer/core/trust/guard.h): made-up learners whose pushes share a direction,
  * and liars among them. */
 #include <math.h>
 #include <string.h>
 
 #include "common/hash/rng.h"
 #include "common/mem.h"
-#include "syncer/core/guard.h"
+#include "syncer/core/trust/guard.h"
 #include "syncer/merge/buffers.h"
 #include "tests/unit/unit.h"
 

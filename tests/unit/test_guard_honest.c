@@ -1,4 +1,4 @@
-/* Measures what honest learners lose to the guard (syncer/core/guard.h) under changes that they share.
+/* Measures what honest learners lose to the guard (syncer/core/trust/guard.h) under changes that they share.
  *
  * Learners run SGD on a noisy quadratic, for which the result of any number of steps has a closed form. The merged
  * pushes move the model, so norms and directions develop as in training: aligned at first, noise after convergence. */
@@ -7,7 +7,7 @@
 
 #include "common/hash/rng.h"
 #include "common/mem.h"
-#include "syncer/core/guard.h"
+#include "syncer/core/trust/guard.h"
 #include "tests/unit/unit.h"
 
 enum { LEARNERS_MAX = 8, FRAGMENTS = 3, STEPS = 24, ROUNDS = 240, CURVATURES = 8, NOISES = 1 << 16, LATE_ROUNDS = 12 };

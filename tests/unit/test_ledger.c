@@ -2,7 +2,7 @@
  * given back. */
 #include "common/hash/rng.h"
 #include "common/mem.h"
-#include "syncer/core/ledger.h"
+#include "syncer/core/data/ledger.h"
 #include "tests/unit/core_rig.h"
 
 /* --- the ledger alone -------------------------------------------------------------------------------------------- */

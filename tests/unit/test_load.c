@@ -4,10 +4,10 @@
 #include "common/sizing.h"
 #include "common/spec/rule.h"
 #include "common/spec/spec.h"
-#include "syncer/core/links.h"
-#include "syncer/core/load.h"
-#include "syncer/core/tuner.h"
-#include "syncer/core/warmup.h"
+#include "syncer/core/exchange/links.h"
+#include "syncer/core/exchange/load.h"
+#include "syncer/core/exchange/tuner.h"
+#include "syncer/core/rounds/warmup.h"
 #include "tests/unit/unit.h"
 
 #define SECOND INT64_C(1000000000)

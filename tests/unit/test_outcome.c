@@ -6,7 +6,7 @@
 #include "common/mem.h"
 #include "operator/reconcile/outcome.h"
 #include "operator/reconcile/poll.h"
-#include "syncer/core/warnings.h"
+#include "syncer/core/report/warnings.h"
 #include "tests/unit/unit.h"
 
 /* Returns one of 676 warnings that differ in more than their digits. */

@@ -1,7 +1,7 @@
-/* Tests the rules for learners with earlier data (syncer/core/revisions.h) or abandoned code (abandoned.h). */
+/* Tests the rules for learners with earlier data (syncer/core/data/revisions.h) or abandoned code (abandoned.h). */
 #include "common/mem.h"
-#include "syncer/core/abandoned.h"
-#include "syncer/core/admission.h"
+#include "syncer/core/members/abandoned.h"
+#include "syncer/core/members/admission.h"
 #include "tests/unit/core_rig.h"
 
 #define LAYOUT 70

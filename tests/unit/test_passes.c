@@ -6,7 +6,7 @@
 #include "common/hash/rng.h"
 #include "common/mem.h"
 #include "sim/world.h"
-#include "syncer/core/passes.h"
+#include "syncer/core/data/passes.h"
 #include "tests/unit/unit.h"
 
 #define SECOND INT64_C(1000000000)

@@ -6,7 +6,7 @@
 
 #include "common/mem.h"
 #include "sim/world.h"
-#include "syncer/core/sharing.h"
+#include "syncer/core/exchange/sharing.h"
 #include "tests/unit/unit.h"
 
 #define SEEDS UNIT_SEEDS(16, 2)

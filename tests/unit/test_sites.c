@@ -5,7 +5,7 @@
 #include "common/spec/shared.h"
 #include "common/status/sites.h"
 #include "common/wire/relay.h"
-#include "syncer/core/seats.h"
+#include "syncer/core/members/id_leases.h"
 #include "tests/unit/core_rig.h"
 #include "tests/unit/unit.h"
 
@@ -82,22 +82,22 @@ static void test_orders(void)
     }
 }
 
-static struct sy_seat seats[DL_GRANT_IDS_MAX];
+static struct sy_id_lease seats[DL_GRANT_IDS_MAX];
 
 /* Returns the first id, or 0. */
-static uint32_t claim(int64_t now_ns, uint32_t room, struct sy_seat_claim wanted)
+static uint32_t claim(int64_t now_ns, uint32_t room, struct sy_id_claim wanted)
 {
-    return sy_seats_claim(seats, &lab, room, now_ns, &wanted, &error) == DL_OK ? wanted.first : 0;
+    return sy_id_leases_claim(seats, &lab, room, now_ns, &wanted, &error) == DL_OK ? wanted.first : 0;
 }
 
 static void test_seats(void)
 {
-    const struct sy_seat_claim renewal = {.holder = 1, .learners = 2, .first = 500}, two = {.holder = 2, .learners = 2};
-    CU_ASSERT_EQUAL(claim(0, 9, (struct sy_seat_claim){.holder = 1, .learners = 2}), 500);
+    const struct sy_id_claim renewal = {.holder = 1, .learners = 2, .first = 500}, two = {.holder = 2, .learners = 2};
+    CU_ASSERT_EQUAL(claim(0, 9, (struct sy_id_claim){.holder = 1, .learners = 2}), 500);
     CU_ASSERT(claim(0, 9, two) == 0 && strstr(error.text, "invitation is full") != NULL);
-    CU_ASSERT_EQUAL(claim(0, 2, (struct sy_seat_claim){.holder = 2, .learners = 1}), 0);
+    CU_ASSERT_EQUAL(claim(0, 2, (struct sy_id_claim){.holder = 2, .learners = 1}), 0);
     CU_ASSERT_PTR_NOT_NULL(strstr(error.text, "learners.max"));
-    CU_ASSERT_EQUAL(claim(0, 9, (struct sy_seat_claim){.holder = 2, .learners = 1, .first = 503}), 0);
+    CU_ASSERT_EQUAL(claim(0, 9, (struct sy_id_claim){.holder = 2, .learners = 1, .first = 503}), 0);
 
     memset(seats, 0, sizeof seats); /* The syncer restarts, and the learners are back before the renewal. */
     seats[500].is_connected = seats[501].is_connected = true;
@@ -106,20 +106,20 @@ static void test_seats(void)
 
     seats[500].is_connected = seats[501].is_connected = false;
     seats[500].is_banned = true;
-    CU_ASSERT_EQUAL(claim(SY_SEAT_LEASE_NS - 1, 9, two), 0);
-    CU_ASSERT_EQUAL(claim(SY_SEAT_LEASE_NS, 9, two), 501);
-    CU_ASSERT_EQUAL(claim(SY_SEAT_LEASE_NS, 9, renewal), 0);
-    (void)claim(SY_SEAT_LEASE_NS, 9, (struct sy_seat_claim){.holder = 2});
-    CU_ASSERT_EQUAL(claim(SY_SEAT_LEASE_NS, 9, renewal), 500);
+    CU_ASSERT_EQUAL(claim(SY_ID_LEASE_NS - 1, 9, two), 0);
+    CU_ASSERT_EQUAL(claim(SY_ID_LEASE_NS, 9, two), 501);
+    CU_ASSERT_EQUAL(claim(SY_ID_LEASE_NS, 9, renewal), 0);
+    (void)claim(SY_ID_LEASE_NS, 9, (struct sy_id_claim){.holder = 2});
+    CU_ASSERT_EQUAL(claim(SY_ID_LEASE_NS, 9, renewal), 500);
 }
 
 static const char *offer(int64_t seconds, uint32_t machine, const char *address)
 {
-    struct sy_seat_claim wanted = {.holder = 1 + machine, .learners = 1, .first = 500 + machine};
+    struct sy_id_claim wanted = {.holder = 1 + machine, .learners = 1, .first = 500 + machine};
     snprintf(wanted.relay, sizeof wanted.relay, "%s", address);
     dl_relay_offer_encode(wanted.relay);
     CU_ASSERT_EQUAL(claim(seconds * RIG_SECOND, 9, wanted), 500 + machine);
-    return sy_seats_relay(seats, &lab, 500 + machine, seconds * RIG_SECOND);
+    return sy_id_leases_relay(seats, &lab, 500 + machine, seconds * RIG_SECOND);
 }
 
 static void test_the_oldest_offer_is_the_sites_relay(void)
@@ -131,7 +131,7 @@ static void test_the_oldest_offer_is_the_sites_relay(void)
     CU_ASSERT_STRING_EQUAL(offer(48, 0, "10.0.0.9:7"), "10.0.0.1:7");  /* The first lease has run out, */
     CU_ASSERT_STRING_EQUAL(offer(49, 2, "[fd00::2]:7"), "10.0.0.1:7"); /* and its machine is now the newest. */
     CU_ASSERT_STRING_EQUAL(offer(50, 1, "10.0.0.1:8"), "10.0.0.9:7");  /* So is one that has restarted. */
-    CU_ASSERT_STRING_EQUAL(sy_seats_relay(seats, &(struct dl_grant){.first = 503, .learners = 2}, 0, 0), "");
+    CU_ASSERT_STRING_EQUAL(sy_id_leases_relay(seats, &(struct dl_grant){.first = 503, .learners = 2}, 0, 0), "");
 }
 
 static void test_urls(void)

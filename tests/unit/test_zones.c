@@ -3,7 +3,7 @@
 
 #include "common/mem.h"
 #include "operator/reconcile/crossing.h"
-#include "syncer/core/billing.h"
+#include "syncer/core/exchange/billing.h"
 #include "tests/unit/unit.h"
 
 static uint32_t draw(uint64_t *state, uint32_t below)

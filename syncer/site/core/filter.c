@@ -6,7 +6,7 @@
 #include "syncer/merge/median.h"
 #include "syncer/merge/sum.h"
 
-/* In a sum, a learner that moves nothing would look like the others (syncer/core/motion.h). */
+/* In a sum, a learner that moves nothing would look like the others (syncer/core/trust/idleness.h). */
 #define SHORT_SHARE 0.05
 
 enum dl_rc sy_filter_init(struct sy_filter *filter, const struct dl_layout *layout,

@@ -8,7 +8,7 @@
 #define DL_SYNCER_SITE_CORE_FILTER_H
 
 #include "common/wire/relay.h"
-#include "syncer/core/guard.h"
+#include "syncer/core/trust/guard.h"
 #include "syncer/merge/merge.h"
 
 struct sy_filter { /* For one shard. */

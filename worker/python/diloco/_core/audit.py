@@ -1,6 +1,6 @@
 """A learner's reports for the job's audit: its data, its learning rate, the state that it lacks, and its files.
 
-They are entries of the event tape, which reach the syncer with the next push. syncer/core/audit.c judges them.
+They are entries of the event tape, which reach the syncer with the next push. syncer/core/report/audit.c judges them.
 Files that are written after the last push are compared through the folder of `diloco run` when learners exit."""
 from __future__ import annotations
 

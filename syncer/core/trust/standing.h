@@ -1,0 +1,16 @@
+/* Puts a round's pushes before the guard (guard.h), and carries out its findings. */
+#ifndef DL_SYNCER_CORE_STANDING_H
+#define DL_SYNCER_CORE_STANDING_H
+
+#include "syncer/core/state.h"
+
+/* Whether the member's pushes are merged whatever their direction. */
+bool sy_judge_is_exempt(const struct sy_core *core, uint32_t m);
+bool sy_judge_weighs_by_work(const struct sy_core *core, uint32_t m); /* That applies to this member now. */
+/* Refuses the pushes that are absurd or pull the other way, and bounds the others. */
+void sy_judge(struct sy_core *core, uint32_t local);
+/* A push was refused before it came to that. The others do not wait for its learner either. */
+void sy_judge_refused(struct sy_core *core, uint32_t m, enum dl_verdict verdict);
+void sy_judge_merged(struct sy_core *core, uint32_t local); /* The pushes that passed are merged. */
+
+#endif
