@@ -203,11 +203,12 @@ static void test_heavy_learners_with_wrong_data_are_blamed_and_nobody_else(void)
     FOR_RUNS(run, courses, course)
     {
         train(run, course, ONSET + 60);
-        const struct sy_cross_check *check = &run->guard.cross_check;
+        const struct sy_cross_check *verdicts = &run->guard.cross_check;
         check(run->blamed_ever == (1u << run->fleet.heavy) - 1 && run->first_blame <= ONSET + 20, i, run);
-        check(sy_cross_check_limits_all(check) && sy_cross_check_blames(check) && sy_cross_check_questions_model(check),
+        check(sy_cross_check_limits_all(verdicts) && sy_cross_check_blames(verdicts) &&
+                  sy_cross_check_questions_model(verdicts),
               i, run);
-        check(check->good_tokens <= ONSET + 1 && check->good_tokens >= ONSET - 16, i, run);
+        check(verdicts->good_tokens <= ONSET + 1 && verdicts->good_tokens >= ONSET - 16, i, run);
     }
 }
 
