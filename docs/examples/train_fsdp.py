@@ -75,7 +75,6 @@ def main():
         goes_on = learner.step(tokens=batch[:, 1:].numel(), loss=loss) and (learner.in_job or goes_on)  # (+)
         if not goes_on:
             break
-    folder = folder if learner.has_result else None  # (+)
     if folder:
         save(model, folder)
     dist.destroy_process_group()

@@ -27,5 +27,8 @@ if __name__ == "__main__":
             if step % 4 == 0:
                 optimizer.step()
                 optimizer.zero_grad()
-                learner.step(tokens=32, loss=loss)
-    pathlib.Path("left").write_text(multiprocessing.get_start_method())
+                try:
+                    learner.step(tokens=32, loss=loss)
+                except diloco.Interrupted:
+                    pathlib.Path("left").write_text(multiprocessing.get_start_method())
+                    raise

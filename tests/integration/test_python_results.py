@@ -10,13 +10,16 @@ from lib.pods import KEEPS_ARTIFACTS, pod_environment
 
 PACKAGE = pathlib.Path(__file__).resolve().parents[2] / "worker" / "python"
 SCRIPT = """
-import os, time, torch, diloco
+import contextlib, os, time, torch, diloco
 model, me = torch.nn.Embedding(16, 4), os.environ["DILOCO_UID"]
 optimizer = torch.optim.SGD(model.parameters(), lr=0.01)
 learner, out = diloco.Learner(model, data=False, optimizer=optimizer), diloco.results_dir()
 print("joined as main" if learner.is_main else "joined")
 log, was_main, lines = (out / "metrics").open("a", buffering=1), False, 0
-while learner.step(tokens=1):
+def step():
+    with contextlib.suppress(diloco.Interrupted):
+        return learner.step(tokens=1)
+while step():
     print("stepped")
     if was_main := learner.is_main:
         lines += 1

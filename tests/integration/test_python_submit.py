@@ -19,10 +19,12 @@ import os, time, torch, diloco
 model = torch.nn.Linear(4, 1)
 learner = diloco.Learner(model)
 print("joined", flush=True)
-while learner.step(tokens=1, loss=1.0):
-    time.sleep(0.3)  # A second signal would arrive meanwhile, and end the process.
-learner.close()
-print("left in order", flush=True)
+try:
+    while learner.step(tokens=1, loss=1.0):
+        time.sleep(0.3)  # A second signal would arrive meanwhile, and end the process.
+except diloco.Interrupted:
+    learner.close()
+    print("left in order", flush=True)
 """
 WRAPPERS = {
     "a pipe": "set -e\npython3 train.py | cat\necho done\n",

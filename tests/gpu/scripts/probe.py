@@ -68,10 +68,14 @@ def watch(kind):
             (FOLDER / "fault").touch()
             _inject(loss)
         began = time.monotonic()
-        if os.environ.get("SUITE_SYNCS") and life.get("device") == "cuda":
-            result = _counting_waits(waits, lambda: step(learner, *arguments, **options))
-        else:
-            result = step(learner, *arguments, **options)
+        try:
+            if os.environ.get("SUITE_SYNCS") and life.get("device") == "cuda":
+                result = _counting_waits(waits, lambda: step(learner, *arguments, **options))
+            else:
+                result = step(learner, *arguments, **options)
+        except SystemExit:
+            note(has_result=learner.has_result, ended=learner.ended)
+            raise
         inside.append(time.monotonic() - began)
         whole.append(time.monotonic() - (last or began))
         if learner.ended is not None or life["steps"] % 50 == 0:

@@ -2,7 +2,10 @@
 
 Each cell of the table is one idiom with one disturbance. It must agree with DDP in the rate against progress, the
 loops' lengths and the files written, or else warn with the fix. A warning is not enough if the cell agrees under the
-package of an earlier release."""
+package of an earlier release. A script whose rate cannot follow the job may be refused instead.
+
+The cell "stop and resume" has two parts. Until the stop, the job must agree with DDP that gets Ctrl-C at the same
+place. Together with the resumed job, it must agree with DDP's whole run."""
 import contextlib
 import functools
 import importlib
@@ -27,7 +30,8 @@ from torch.optim import lr_scheduler
 from torch.utils.data import DataLoader, DistributedSampler
 
 EPOCHS, BATCH, ITEMS, STEP_SECONDS = 4, 4, 320, 0.025
-DISTURBANCES = ("undisturbed", "doubled budget", "kill", "notice", "late join", "unequal speeds")
+STOP = "stop and resume"
+DISTURBANCES = ("undisturbed", "doubled budget", "kill", "notice", "late join", "unequal speeds", STOP)
 STEADY, FAULT_AT = DISTURBANCES[:2], 0.35
 DOUBLED_AND_UNEQUAL = "doubled budget, unequal speeds"
 LEAD_MAX = 4
@@ -85,8 +89,15 @@ def note_batch(rate, is_counted=True):
     with contextlib.suppress(FileNotFoundError):
         os.truncate(own, os.path.getsize(own) + 1)
     keep_pace(own)
-    processes = 2 * int(os.environ.get("WORLD_SIZE", 1))
+    processes = (1 + ("DILOCO_JOB" in os.environ)) * int(os.environ.get("WORLD_SIZE", 1))
     if (fault := os.environ.get("FAULT")) and next(_batches) == round(FAULT_AT * EPOCHS * ITEMS / BATCH / processes):
+        if "DILOCO_JOB" not in os.environ:
+            raise KeyboardInterrupt
+        if fault == STOP:
+            pathlib.Path("stop").touch()
+            while os.path.exists("stop"):
+                time.sleep(0.01)
+            return
         if fault != "brief kill":  # The other learner runs free until the replacement trains.
             pathlib.Path(own).unlink(missing_ok=True)
         pathlib.Path("away-ending").touch()  # A busy machine takes seconds to end a process.
@@ -262,6 +273,7 @@ def plain(loop):
         own = Script()
         loop(own)
         own.save("model")
+        (diloco.results_dir() / "unguarded").touch()
         own.learner.close()
 
     return run
@@ -273,6 +285,7 @@ class Idiom(NamedTuple):
     conflict: str = ""  # An idiom that reads the length at the same place and needs another. Then a warning is enough.
     disturbances: tuple = DISTURBANCES
     ranks: int = 1  # In each learner.
+    may_be_refused: bool = False  # Its rate decays by a count that is not the job's.
     may_repeat: bool = False  # It reads the length before its loop, so a disturbed job may repeat its last epoch.
 
 
@@ -299,13 +312,14 @@ def outcome(job):
                    {path.name for path in job.folder.glob("results/*")})
 
 
-def under_ddp(build, idiom):
+def under_ddp(build, idiom, is_interrupted=False):
     """DDP resumes from its checkpoints, so no disturbance changes its course."""
     def run():
         del os.environ["DILOCO_JOB"]
-        os.environ.update(GROUP_RANK="0", TORCHELASTIC_RUN_ID="0")
+        os.environ.update(GROUP_RANK="0", TORCHELASTIC_RUN_ID="0", FAULT=STOP * is_interrupted)
         torch.distributed.init_process_group("gloo")
-        idiom.run()
+        with contextlib.suppress(*(KeyboardInterrupt, SystemExit) * is_interrupted):  # Lightning exits on Ctrl-C.
+            idiom.run()
 
     with Job(build) as job:
         job.train(run, ranks=2)
@@ -331,14 +345,18 @@ def import_unpacked():
         sys.modules[name].diloco = package
 
 
-def in_job(build, idiom, disturbance, release=None):
-    """Returns the outcome, and all warnings of the learners and the audit."""
+class Refusal(Exception):
+    """A learner was refused, and has said why."""
+
+
+def in_job(build, idiom, disturbance, release=None, at_stop=lambda _outcome: None):
+    """Returns the outcome, and all warnings of the learners and the audit. Raises Refusal."""
     def run(slowness, together):
         os.environ.update(STEP_SECONDS=str(slowness * STEP_SECONDS), TOGETHER=str(together * idiom.ranks),
                           DILOCO_JOB_FILE="job.json", DILOCO_RESULTS_DIR="results")
         if disturbance not in STEADY:
             os.environ["DISTURBED"] = disturbance
-        if disturbance in SIGNALS and os.environ["DILOCO_UID"] == "a":
+        if disturbance in (*SIGNALS, STOP) and os.environ["DILOCO_UID"] == "a":
             os.environ["FAULT"] = disturbance
         if os.environ["DILOCO_UID"] == ("b" if disturbance == "late join" else "c"):
             os.environ["JOINS"] = disturbance  # A busy machine would make it faster or slower than its peer.
@@ -348,7 +366,33 @@ def in_job(build, idiom, disturbance, release=None):
             loader_lengths.watch()  # As the import of the package does in a job.
         if idiom.ranks > 1:
             torch.distributed.init_process_group("gloo")
-        idiom.run()
+        try:
+            idiom.run()
+        except diloco.Refused as refusal:
+            pathlib.Path(f"{os.getpid()}.refusal").write_text(str(refusal))
+            os.rename(f"{os.getpid()}.refusal", "refusal")
+
+    def until(condition, what):
+        job.until(lambda: condition() or (job.folder / "refusal").exists(), what)
+        if (job.folder / "refusal").exists():
+            raise Refusal((job.folder / "refusal").read_text())
+
+    def await_exits(*uids):
+        until(lambda: all(job.processes[f"{uid}.0"].poll() == 0 for uid in uids), f"the end of {uids}")
+
+    def stop_and_resume():
+        until((job.folder / "stop").exists, "the place of the stop")
+        job.stop_job()
+        (job.folder / "stop").unlink()
+        await_exits("a", "b")
+        job.wait_exit("syncer-0", 120)
+        at_stop(outcome(job))
+        for path in (*job.folder.glob("ready-*"), *job.folder.glob("batches-*")):
+            path.write_bytes(b"") if path.name.startswith("batches") else path.unlink()
+        job.start_syncers()
+        for number, uid in enumerate("de"):
+            await_start(uid)
+            start(uid, number)
 
     def start(uid, number, slowness=1, together=2):
         job.fork_learner(uid, number, functools.partial(run, slowness, together), idiom.ranks)
@@ -360,6 +404,7 @@ def in_job(build, idiom, disturbance, release=None):
     budget = EPOCHS * ITEMS * (2 if "doubled budget" in disturbance else 1)
     steady = {"mode": "synchronous", "overlap": 0, "quorum": 2, "interval": 2} if disturbance in STEADY else {}
     with Job(build, budget, data={"leaseSequences": 16}, **{"interval": 4, "heartbeatSeconds": 0.1, **steady}) as job:
+        job.ends_scripts = True
         (job.folder / "logs").mkdir()
         (said := job.folder / "logs/warnings.txt").touch()
         if release:
@@ -367,20 +412,24 @@ def in_job(build, idiom, disturbance, release=None):
         if disturbance not in (*STEADY, "late join"):
             await_start("a")
             await_start("b")
-        if disturbance in (*SIGNALS, "late join"):  # A fault finds both in the same epoch, however busy the machine is.
+        # A fault finds both in the same epoch, however busy the machine is.
+        if disturbance in (*SIGNALS, STOP, "late join"):
             for number in range(1 if disturbance == "late join" else 2):
                 (job.folder / f"batches-{number}").touch()
         start("a", 0, together=1 if disturbance == "late join" else 2)
         if disturbance == "late join":
-            job.until(lambda: job.status()["tokens"] > FAULT_AT * budget, "the late join")
+            until(lambda: job.status()["tokens"] > FAULT_AT * budget, "the late join")
             await_start("b")
         start("b", 1, 3 if "unequal speeds" in disturbance else 1)
         if disturbance in SIGNALS:
-            job.until(lambda: job.processes["a.0"].poll() is not None, "the end of the first learner")
+            until(lambda: job.processes["a.0"].poll() is not None, "the end of the first learner")
             check(job.status()["phase"] != "Ended", "the job has ended before its fault")
             (job.folder / "away-ending").unlink()
             start("c", 0)
-        for uid in ("b", "c" if "c.0" in job.processes else "a"):
+        if disturbance == STOP:
+            stop_and_resume()
+        await_exits(*(survivors := "de" if disturbance == STOP else "bc" if disturbance in SIGNALS else "ab"))
+        for uid in survivors:
             job.result(f"{uid}.0")
         job.wait_exit("syncer-0", 120)
         check(release or "no longer waits" not in job.log("syncer-0"), "a learner idled while the job needed its items")
@@ -388,10 +437,10 @@ def in_job(build, idiom, disturbance, release=None):
         return outcome(job), [*said.read_text().splitlines(), *audit.get("warnings", {}).values()]
 
 
-def differences(found, expected, disturbance, share=SHARE):
+def differences(found, expected, disturbance, share=SHARE, shift=SHIFT):
     """Progress is counted from the steps of all learners in the order of time, not taken from the job."""
     def is_due(rate, progress):
-        first, last = (round((progress + shift) * len(expected.rates)) for shift in (-SHIFT, SHIFT))
+        first, last = (round((progress + own) * len(expected.rates)) for own in (-shift, shift))
         near, margin = expected.rates[max(first, 0):last + 1], TOLERANCE * max(expected.rates)
         return min(near) - margin <= rate <= max(near) + margin
 
@@ -405,11 +454,20 @@ def differences(found, expected, disturbance, share=SHARE):
     return [text for text, is_there in faults.items() if is_there]
 
 
+def differences_at_stop(found, expected):
+    """The job trains on during its last rounds. Unlike DDP, it keeps a trainer from saving in a `finally` block."""
+    count = len(expected.rates)
+    rates = [f"until the stop, {one}" for one in differences(
+        expected._replace(rates=found.rates[:count]), expected, STOP, shift=SHIFT / FAULT_AT)]
+    in_loop = {name for name in expected.files if name.startswith(("epoch-", "last-"))}
+    return rates + [f"files {sorted(found.files)} after the stop"] * (found.files != in_loop)
+
+
 def agrees_under(release, build, idiom, disturbance, expected):
     """With a margin, since rates that no package influences can fall on either side of the limit."""
     try:
         return not differences(in_job(build, idiom, disturbance, release)[0], expected, disturbance, (1 + SHARE) / 2)
-    except AssertionError as crash:
+    except (AssertionError, Refusal) as crash:
         print(f"under {release}: {crash}"[:200], flush=True)
         return False
 
@@ -417,7 +475,16 @@ def agrees_under(release, build, idiom, disturbance, expected):
 def check_row(build, name, idiom, disturbances=None):
     expected, failures = under_ddp(build, idiom), []
     for disturbance in disturbances or idiom.disturbances:
-        found, warnings = in_job(build, idiom, disturbance)
+        stopped = []
+        try:
+            found, warnings = in_job(build, idiom, disturbance, at_stop=stopped.append)
+        except Refusal as refusal:
+            print(cell := f"{name}, {disturbance}: refused: {refusal}"[:200], flush=True)
+            failures += [cell] * (not idiom.may_be_refused or "learner.progress" not in str(refusal))
+            continue
+        if stopped and (early := differences_at_stop(stopped[0], under_ddp(build, idiom, is_interrupted=True))):
+            is_excused = disturbance not in idiom.clean and warnings and "files" not in early[-1]
+            failures += [f"{name}, {disturbance}: {early}"] * (not is_excused)
         if idiom.may_repeat and disturbance not in STEADY:
             warnings = [one for one in warnings if "an epoch comes again, because the last loop had" not in one]
         faults = differences(found, expected, disturbance)

@@ -1,5 +1,6 @@
 """A script whose loaders have workers: loader_learner.py METHOD stream|sampler. It gets a notice as under
 torchrun, reads on for a while, and prints its items with the workers that read them."""
+import contextlib
 import json
 import multiprocessing
 import os
@@ -41,7 +42,7 @@ def train(method, kind):
     torch.manual_seed(0)
     data = Numbers() if kind == "stream" else range(1000)
     loader, seen = DataLoader(data, 2, shuffle=kind != "stream", num_workers=1, collate_fn=with_worker), []
-    with diloco.Learner(torch.nn.Linear(2, 2), data=loader) as learner:
+    with contextlib.suppress(diloco.Interrupted), diloco.Learner(torch.nn.Linear(2, 2), data=loader) as learner:
         for batch in loader:
             seen.append(batch)
             if len(seen) == (STEPS - 1) * BATCHES + 1:

@@ -230,7 +230,10 @@ def main(wants):
             with torch.no_grad():  # As for validation. FSDP2 keeps whole tensors after it.
                 model(inputs)
         witness.prepare(steps)
-        goes_on = learner.step(tokens=targets.numel(), loss=loss)
+        try:
+            goes_on = learner.step(tokens=targets.numel(), loss=loss)
+        except diloco.Interrupted:
+            break
         if learner.info.updates_applied > 0 and goes_on:
             witness.look(steps)
     whole = witness.whole()

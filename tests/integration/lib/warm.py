@@ -3,6 +3,7 @@
 Import this module first and the libraries after it. The test process must not start threads before it forks, so
 whatever computes or reads Parquet belongs in a forked function.
 """
+import importlib
 import json
 import multiprocessing
 import os
@@ -48,7 +49,11 @@ def fork(job, name, function, **environment):
 
 
 class WarmJob(Ensemble):
-    """A job for custom trainers. Entering it starts the syncer."""
+    """A job for custom trainers. Entering it starts the syncer.
+
+    Its learners outlive a stop or a notice to return their results, unless `ends_scripts` is set."""
+
+    ends_scripts = False
 
     def __init__(self, build, tokens=10**9, learners=2, data=None, **sync):
         job = manifest("unused", learners={"replicas": learners}, sync={"fragments": 1, "timeoutSeconds": 30, **sync})
@@ -77,12 +82,17 @@ class WarmJob(Ensemble):
 
     def fork_learner(self, uid, learner, function, ranks=1):
         """Starts the processes UID.0, UID.1, ... with the environment that `diloco run` would give them."""
+        def run():
+            if "diloco" in sys.modules and not self.ends_scripts:
+                importlib.import_module("lib.outliving").outlive_interruptions()
+            return function()
+
         self._starts += 1
         port = self._reserve_port()
         for rank in range(ranks):
             torchrun = {"RANK": rank, "LOCAL_RANK": rank, "WORLD_SIZE": ranks, "LOCAL_WORLD_SIZE": ranks,
                         "MASTER_ADDR": "127.0.0.1", "MASTER_PORT": port, "GLOO_SOCKET_IFNAME": "lo"}
-            self.fork(f"{uid}.{rank}", function, DILOCO_JOB=self.job["metadata"]["name"], DILOCO_RUN=self.folder,
+            self.fork(f"{uid}.{rank}", run, DILOCO_JOB=self.job["metadata"]["name"], DILOCO_RUN=self.folder,
                       DILOCO_ENDPOINTS=self.endpoints(), DILOCO_TOKEN_FILE=self.token_file, DILOCO_UID=uid,
                       DILOCO_LEARNER=learner, DILOCO_INCARNATION=self._starts, **(torchrun if ranks > 1 else {}))
 

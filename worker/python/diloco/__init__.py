@@ -4,7 +4,7 @@ import importlib.util
 from typing import TYPE_CHECKING
 
 from ._core import last_words as _last_words, loader_lengths as _loader_lengths, run_warnings as _run_warnings
-from ._core.library import Error, JobAbsent, JobFailed, Refused, in_job, log as _log
+from ._core.library import Error, Interrupted, JobAbsent, JobFailed, Refused, in_job, log as _log
 from ._core.results import results_dir
 
 if TYPE_CHECKING:
@@ -16,8 +16,8 @@ if TYPE_CHECKING:
     from .tracker import Tracker
 
 __version__ = "0.9.0"
-__all__ = ["Error", "Evaluator", "JobAbsent", "JobFailed", "Learner", "Refused", "Sampler", "Shards", "Stream",
-           "Tracker", "results_dir"]
+__all__ = ["Error", "Evaluator", "Interrupted", "JobAbsent", "JobFailed", "Learner", "Refused", "Sampler", "Shards",
+           "Stream", "Tracker", "results_dir"]
 
 if in_job():
     _last_words.keep()

@@ -13,7 +13,7 @@ import transformers
 
 from . import chance
 from ._core.job import manifest_settings, planned_learners, require_tokens
-from ._core.library import Error, announce, in_job, log
+from ._core.library import Error, Interrupted, announce, in_job, log
 from ._data import loaders
 from ._data.stream import Stream
 from ._libraries import transformers as internals
@@ -36,7 +36,7 @@ class TrainerCallback(transformers.TrainerCallback):
 
     - training begins with the job's weights and ends with the job, whose length the Trainer shows
     - early stopping ends the job; its patience and the best checkpoint survive restarts
-    - save_model and push_to_hub do nothing in a learner that has left before the job's end
+    - after a stop or a preemption, `train` ends the script by raising diloco.Interrupted
     - the Trainer's data are the job's: the learners train on each item once before any comes again
     - the Trainer's learning rate follows the job's progress, so a learner that joins late has that of the others
     - W&B and MLflow get one run for the job
@@ -203,7 +203,18 @@ class TrainerCallback(transformers.TrainerCallback):
                     self._finish(state, trainer.model, trainer.processing_class)
             return control
 
-        trainer.callback_handler.call_event = call
+        def interruptible_call(*arguments, **options):
+            try:
+                return call(*arguments, **options)
+            except Interrupted:
+                if self._is_training:
+                    self._finish(trainer.state, trainer.model, trainer.processing_class)
+                if self._tracking is not None:
+                    self._tracking.stop()
+                    self._tracking.end()
+                raise
+
+        trainer.callback_handler.call_event = interruptible_call
 
     def _wrap_step(self, trainer):
         """No event carries a step's batch or loss, so they are taken from training_step. That also covers subclasses

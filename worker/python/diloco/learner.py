@@ -73,15 +73,15 @@ class Learner(BaseLearner, Member):
                 optimizer.step()
                 learner.step(tokens=batch.numel(), loss=loss)
 
-    Outside a job it does nothing, and `step` always returns True. After a SIGTERM, `step` pushes the unmerged work
-    and ends the loop, which leaves the script time to save. If the job keeps rejecting this learner's pushes, as
-    after a NaN, `step` raises an Error, so that the learner is restarted.
+    Outside a job it does nothing, and `step` always returns True. After a SIGTERM or a stop of the job, `step` pushes
+    the unmerged work, saves the training state, and ends the script by raising Interrupted. If the job keeps rejecting
+    this learner's pushes, as after a NaN, `step` raises an Error, so that the learner is restarted.
 
     Give it the model as it is trained: wrapped, resized, unfrozen, and with a checkpoint loaded if there is one. Random
     numbers (torch, random, NumPy) differ between learners from then on, also where the program sets a seed.
 
-    When the job has ended, every learner holds the same final parameters, and `has_result` is True. It is False for one
-    that has left before, and always True without a job.
+    When the job has finished, every learner holds the same final parameters, and `has_result` is True. It is False
+    after a stop and for a learner that has left, and always True without a job.
 
     model          a module, a DeepSpeed engine, or a list of this rank's pipeline stages
     data           the DataLoader that training reads, or its diloco.Sampler or diloco.Stream: the job trains on each
@@ -158,6 +158,7 @@ class Learner(BaseLearner, Member):
         if self.ended is not None:  # A loop that counts steps hears of the end only from its first step.
             self._steps_after_end = -1
         self._loss = LateLoss()
+        self._exit_if_interrupted()
 
     @property
     def is_main(self) -> bool:
@@ -212,6 +213,7 @@ class Learner(BaseLearner, Member):
                                         "remove a step limit or a break of the script's own")
                 if self.ended is None and epochs.may_wait:
                     self._await_others()
+                    self._exit_if_interrupted()
                 epochs.is_over |= self.ended is not None  # The script may have closed the learner.
                 epochs.advance()
                 if loader is None and epochs.is_behind and self._steps - steps > STEPS_MIN:
@@ -239,9 +241,10 @@ class Learner(BaseLearner, Member):
             self._diagnostics.on_step(self, report.tokens, batch)
             self._exchange_step(report)
             self._follow_job()
+            self._exit_if_interrupted()
         elif not self.in_job:
             self._steps += 1
-        elif self.has_result and not self._exchange.is_closed:
+        elif self._has_last_weights and not self._exchange.is_closed:
             self._undo_step()
         if self.ended is not None:
             return self._epochs is not None and self._epochs.is_finishing
@@ -298,7 +301,7 @@ class Learner(BaseLearner, Member):
             self._data.end()
             self._finish()
             self._notice.end()
-        self._copies.resume(is_final=self.has_result)
+        self._copies.resume(is_final=self._has_last_weights)
 
     def _loss_of_all_ranks(self, loss):
         """The leader's loss; in a pipeline that of the last rank that has one."""
@@ -312,12 +315,12 @@ class Learner(BaseLearner, Member):
         with on_host():
             self._copies.evaluate()
             self._save_state()
-            if self.has_result:
+            if self._has_last_weights:
                 self._exchange.end_training()
                 self._unexchanged.warn_of_changes()
                 self._masks.warn_of_fractions()
                 if self._description is not None:
-                    self._description.save()
+                    self._description.save(self.has_result)
 
     def _undo_step(self):
         """`break` leaves only the inner loop of a script with epochs, which then takes one more step in each."""

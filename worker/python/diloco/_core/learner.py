@@ -93,6 +93,7 @@ class BaseLearner(BaseMember):
         self._vote_due = 0.0
         if self.info.sharing_learners == 1:
             self._await_end()
+        self._exit_if_interrupted()
         if self.ended is not None:
             self._steps_after_end = -1  # The script goes on until `step` returns False, as it should.
         elif self.ranks.is_leader:
@@ -243,6 +244,14 @@ class BaseLearner(BaseMember):
             tokens = int(before != exchanges)
             self._advance(tokens, functools.partial(self._step, tokens, math.nan, 0))
 
+    def _exit_if_interrupted(self) -> None:
+        """Call before returning to the script. Alone, Ctrl-C or a signal would keep it from its last lines too."""
+        if self._is_interrupted:
+            self._is_interrupted = False
+            if self.ranks.is_leader:
+                library.announce("the script ends here, since its model is not the job's result: %s", self.ended)
+            raise library.Interrupted(0)
+
     def _raise_if_lost(self) -> None:
         """Raise if this learner will not recover by itself."""
         refused = self.info.refused
@@ -253,7 +262,7 @@ class BaseLearner(BaseMember):
 
     def _save_state(self) -> None:
         def save() -> tuple[int, bytes]:
-            self._state.save(self.info, self.has_result, self._notice.seconds_left)
+            self._state.save(self.info, self._has_last_weights, self._notice.seconds_left)
             return library.CONTINUE, b""
 
         self._same(save)

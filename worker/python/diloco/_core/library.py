@@ -60,6 +60,11 @@ class JobAbsent(Error):
     code = -6
 
 
+class Interrupted(SystemExit):
+    """Training has ended without a result, as after a stop or a preemption. This ends the script with exit code 0,
+    before the lines after its loop can save or publish unfinished weights. The learner's work and state are saved."""
+
+
 ERRORS = {-4: JobAbsent, **{kind.code: kind for kind in (Refused, JobFailed, JobAbsent)}}  # Others are Error itself.
 
 Log = ctypes.CFUNCTYPE(None, ctypes.c_void_p, ctypes.c_int, ctypes.c_char_p)

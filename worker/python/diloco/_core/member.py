@@ -5,6 +5,7 @@ import atexit
 import contextlib
 import ctypes
 import math
+import os
 import signal
 import threading
 import weakref
@@ -21,6 +22,11 @@ from .watchdog import Watchdog
 
 TRAINER_MAX = 95  # Characters of the text that tells the job what computes.
 BusyCheck = Callable[[], Any]  # Returns the watchdog's `is_device_busy`.
+_ended_jobs: set[tuple[str | None, ...]] = set()  # Those whose end this process has seen.
+
+
+def _job_address() -> tuple[str | None, ...]:
+    return os.environ.get("DILOCO_JOB"), os.environ.get("DILOCO_ENDPOINTS")
 
 
 @contextlib.contextmanager
@@ -48,6 +54,8 @@ class BaseMember:
     _watchdog: Any = None
     _exchange: Any = None  # Tasks, with `tensors` and `close`.
     _state: Any = None  # A learner's Handover.
+    _has_last_weights = False  # Whether the job has finished or stopped, and has sent the weights that it exports.
+    _is_interrupted = False  # Whether training has ended without a result, and the script has yet to hear of that.
 
     def __init__(self) -> None:
         self.info, self._gate = library.Info(), MainGate()
@@ -56,6 +64,9 @@ class BaseMember:
         self.has_result = not self.in_job  # Whether the model is what training was for, and worth saving.
         # The job's current numbers, booleans and enums under `training` and `sync`, by paths such as "sync.trust".
         self.settings: dict[str, Any] = {}
+        if self.in_job and _job_address() in _ended_jobs:
+            raise Error("this process has already trained to the end of its job, so it cannot join again: run each "
+                        "phase of training as a job of its own")
         if self.in_job:
             launcher.register()
 
@@ -149,8 +160,11 @@ class BaseMember:
         if result != library.CONTINUE:
             if self.ended is None and self.ranks.is_leader:
                 library.log.info("over: %s", text.decode())
-            self.ended = text.decode()
-            self.has_result = result in (library.DONE, library.STOPPED)
+            self._is_interrupted |= self.ended is None and result != library.DONE
+            self.ended, self.has_result = text.decode(), result == library.DONE
+            self._has_last_weights = result in (library.DONE, library.STOPPED)
+            if result != library.LEFT:
+                _ended_jobs.add(_job_address())
 
     def _same(self, work: Callable[[], tuple[int, bytes]]) -> tuple[int, bytes]:
         """Returns on all processes what `work` returns at the leader: a number and bytes."""

@@ -88,8 +88,9 @@ class Description:
         size = sum(entry.tensor.numel() for entry in self._tensors)
         return b"".join(self._records(min(max(size // PARAMETERS_PER_BYTE, SENT_MIN), SENT_MAX)))
 
-    def save(self) -> None:
-        """Write the complete description, and the model's own format, into the run's folder, if there is one."""
+    def save(self, is_result: bool) -> None:
+        """Write the complete description into the run's folder, if there is one. Only a result is also saved in the
+        model's own format, since that replaces any earlier one."""
         folder = job.run_state_folder()
         if folder is None:
             return
@@ -98,7 +99,7 @@ class Description:
             with job.replacing(path) if self._ranks.is_leader else contextlib.nullcontext() as file:
                 if file is not None:
                     file.writelines(records)
-                    if pretrained.has_own_format(self._unwrapped):
+                    if is_result and pretrained.has_own_format(self._unwrapped):
                         pretrained.save_own_format(self._unwrapped, self._tokenizer, folder.parent)
         except OSError as error:
             log.warning("cannot write %s, so the export may lack frozen weights and the tokenizer: %s", path, error)

@@ -3,6 +3,7 @@
 Learner 0 trains on the device until it sends itself a notice. Learner 1 joins it on the CPU, and gets the result."""
 from __future__ import annotations
 
+import contextlib
 import gc
 import os
 import signal
@@ -12,6 +13,7 @@ from typing import Any
 import torch
 from torch import nn
 
+from .._core.library import Interrupted
 from ..learner import Learner
 from .learners import Load, Report, Setup
 
@@ -57,20 +59,22 @@ def run(setup: Setup, outbox: Connection, number: int) -> None:
     optimizer, load = torch.optim.AdamW(model.to(device).parameters(), lr=0.003, fused=True), Load(device)
     learner: Any = Learner(model, data=loader, optimizer=optimizer)
     waits, shared = _watch_waits(learner), 0
-    for _ in learner.epochs(1):
-        for batch in loader:
-            loss = _loss(model, batch.to(device, non_blocking=True))
-            loss.backward()
-            optimizer.step()
-            optimizer.zero_grad()
-            load.enqueue()
-            learner.step(tokens=batch.numel(), loss=loss)
-            shared += shared > 0 or learner.info.learners_training > 1
-            if number == 0 and learner.steps == ALONE_STEPS:
-                outbox.send(Report.of("warm-up", 2 * sum(waits) < len(waits),
-                                      f"{sum(waits)} of {len(waits)} waits for a merge included the device's work"))
-            if number == 0 and shared == SHARED_STEPS:
-                os.kill(os.getpid(), signal.SIGTERM)
+    with contextlib.suppress(Interrupted):
+        for _ in learner.epochs(1):
+            for batch in loader:
+                loss = _loss(model, batch.to(device, non_blocking=True))
+                loss.backward()
+                optimizer.step()
+                optimizer.zero_grad()
+                load.enqueue()
+                learner.step(tokens=batch.numel(), loss=loss)
+                shared += shared > 0 or learner.info.learners_training > 1
+                if number == 0 and learner.steps == ALONE_STEPS:
+                    outbox.send(Report.of("warm-up", 2 * sum(waits) < len(waits),
+                                          f"{sum(waits)} of {len(waits)} waits for a merge included the "
+                                          "device's work"))
+                if number == 0 and shared == SHARED_STEPS:
+                    os.kill(os.getpid(), signal.SIGTERM)
     final = _loss(model, data[:BATCH].to(device)).item()
     has_passed = final < LOSS_MAX and not learner.info.refused and learner.has_result == bool(number)
     outbox.send(Report.of(("notice", "training")[number], has_passed, f"the loss is {final:.3f} when {learner.ended}"))

@@ -74,6 +74,7 @@ class Driver:
         goes_on = learner.step(tokens, loss)
         if goes_on and 0 < learner.info.token_budget <= learner._progress.certain:
             learner._await_budget()
+            learner._exit_if_interrupted()
         self.plan.step()
         return learner.ended is None
 

@@ -1,7 +1,7 @@
 """Keeps a learner that was interrupted from publishing its model through a trainer's own calls.
 
-Alone, SIGTERM ends a script before the lines after training. In a job, training returns instead, so that the learner
-can push its work. Those lines would then save or upload a half-trained model, perhaps over the job's result."""
+An interruption ends the script, unless that handles the signal itself or saves in a `finally` block. Such a script
+would save or upload a half-trained model, perhaps over the job's result."""
 from __future__ import annotations
 
 import functools
@@ -26,5 +26,5 @@ def guard(trainer: Any, name: str, obstacle: Callable[..., str | None]) -> None:
     setattr(trainer, name, guarded)
 
 
-INTERRUPTED = ("has left before the job's end, since its model is not the result. Put other code that saves or uploads "
-               "the model under `if callback.learner.has_result`")
+INTERRUPTED = ("was interrupted, since its model is not the result. Put other code that saves or uploads the model "
+               "under `if callback.learner.has_result`")
