@@ -81,8 +81,9 @@ def check_tool(build, module, settings, is_adapter):
         job.export(as_local_run=True)
         loss = job.call(functools.partial(exported_loss, is_adapter))
         check(loss < 0.5, f"the export has a loss of {loss}, and chance gives 2.6")
-        saved = sorted(path.parent.name for path in job.folder.glob("out/*/*model.safetensors"))
-        check(saved == ["learner-0", "learner-1"], f"the tool has saved in {saved}")
+        saved = sorted(path.parent.name for depth in ("", "*/")
+                       for path in job.folder.glob(f"out/{depth}*model.safetensors"))
+        check(saved == ["learner-1", "out"], f"the tool has saved in {saved}")
 
 
 def check_refusal(build, module, settings, word):

@@ -5,12 +5,14 @@ import os
 import pathlib
 import signal
 import sys
+import time
 
 sys.path.insert(0, str(pathlib.Path(__file__).parent))
 from lib.warm import WarmJob  # noqa: E402
 
 import accelerate  # noqa: E402
 import datasets  # noqa: E402
+import huggingface_hub.hf_api  # noqa: E402
 import torch  # noqa: E402
 import transformers  # noqa: E402
 from transformers.trainer_utils import get_last_checkpoint  # noqa: E402
@@ -156,7 +158,58 @@ def test_the_best_model_stays_with_the_trainer(build):
         e.fork_learner("one", 0, script)
         loss, best, tokens = e.result("one.0")
         check(loss == best and tokens == 8, f"loss {loss}, best {best}, {tokens} tokens")
-        check("load_best_model_at_end does not affect final/" in e.log("one.0"), "silence")
+        check((e.folder / "results/exported-model").read_text() == "best-checkpoint/max-loss\n", "the export")
+    with WarmJob(build, 5 * STEP, learners=1) as plain:  # The script has dropped the option.
+        (named := plain.folder / "results/exported-model").parent.mkdir()
+        named.write_text("best-checkpoint/max-loss\n")
+        plain.fork_learner("one", 0, lambda: rates_of(trainer_for(Sequences())))
+        check(plain.result("one.0") and not named.exists(), "an earlier best model would be exported")
+
+
+def test_final_saves_and_a_resume_use_the_scripts_folder(build):
+    """The script has left a checkpoint without a job, and has saved an earlier model."""
+    def total(llama):
+        return round(sum(float(one.detach().double().sum()) for one in llama.parameters()), 4)
+
+    def script(steps):
+        def note_start(trainer):
+            first.append(total(trainer.model))
+
+        first, trainer = [], trainer_for(Sequences(), save_strategy="steps", save_steps=10, max_steps=steps)
+        trainer.model.register_forward_pre_hook(lambda *_: note_start(trainer))
+        check(trainer.args.output_dir == "out", trainer.args.output_dir)
+        trainer.train(resume_from_checkpoint="DILOCO_JOB" in os.environ)
+        trainer.save_model()
+        trainer.save_metrics("train", {"learner": os.environ.get("DILOCO_LEARNER")})
+        if trainer.diloco.learner and not trainer.diloco.learner.is_main:
+            check(total(model().from_pretrained("out")) == total(trainer.model), "out is outdated in another learner")
+            pathlib.Path("has-read").touch()
+        return first[0], total(trainer.model), list(huggingface_hub.utils.filter_repo_objects(
+            ["config.json", "learner-1/checkpoint-20/optimizer.pt"],
+            ignore_patterns=huggingface_hub.hf_api.DEFAULT_IGNORE_PATTERNS))
+
+    def in_job():
+        save = transformers.Trainer.save_model
+
+        def save_last(trainer, *arguments, **options):  # The main learner writes over what the other one reads.
+            while not arguments and trainer.diloco.learner.is_main and not os.path.exists("has-read"):
+                time.sleep(0.02)
+            save(trainer, *arguments, **options)
+
+        transformers.Trainer.save_model = save_last
+        return script(30)
+
+    with WarmJob(build, 20 * STEP, quorum=2, mode="synchronous", overlap=0, interval=2, compression="none",
+                 broadcastCompression="none") as e:
+        (e.folder / "logs").mkdir()
+        _, checkpoint, _ = e.call(lambda: script(10))
+        for number in range(2):
+            e.fork_learner(f"l{number}", number, in_job)
+        for first, last, uploaded in (e.result(f"l{number}.0") for number in range(2)):
+            check(first == checkpoint != last and uploaded == ["config.json"], f"{first}, {checkpoint}, {uploaded}")
+        check(e.call(lambda: total(model().from_pretrained("out"))) == last, "output_dir has another model")
+        metrics = [path.read_text() for path in e.folder.glob("out/**/train_results.json")]
+        check(len(set(metrics)) == 2 and not any("null" in one for one in metrics), f"{metrics}")
 
 
 class Streamed(torch.utils.data.IterableDataset):
@@ -254,4 +307,5 @@ if __name__ == "__main__":
     main([test_trainer_of_transformers, test_trainer_of_several_processes,
           test_one_learner_has_the_rates_of_the_plain_script, test_warmup_does_not_depend_on_the_first_items,
           test_a_script_like_run_clm_restarts, test_the_best_model_stays_with_the_trainer,
+          test_final_saves_and_a_resume_use_the_scripts_folder,
           test_streams_of_trainer_and_accelerate, test_what_is_partly_frozen_opens_as_a_whole, test_lightning])

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import transformers
 from axolotl.integrations.base import BasePlugin
 
 from ._core.library import Error, in_job
@@ -17,6 +18,18 @@ __all__ = ["Plugin"]
 _SEED = 42  # The Trainer's default.
 _UNSUPPORTED = {"use_ray": "the job starts the processes",
                 "relora": "it changes the frozen weights, which learners do not exchange"}
+
+
+class _FinalFolder(transformers.TrainerCallback):
+    """Axolotl saves beside the Trainer, so it has to use the same folder, or all learners write the same files."""
+
+    def __init__(self, cfg: Any) -> None:
+        self._cfg = cfg
+
+    def on_train_begin(self, args: Any, *_arguments: Any, **_options: Any) -> None:
+        self._cfg.output_dir = args.output_dir
+
+    on_train_end = on_train_begin
 
 
 class Plugin(BasePlugin):
@@ -34,10 +47,8 @@ class Plugin(BasePlugin):
             cfg["seed"] = _SEED
 
     def add_callbacks_pre_trainer(self, cfg: Any, model: Any) -> list[Any]:
-        return [TrainerCallback()]
+        return [TrainerCallback(), _FinalFolder(cfg)] if in_job() else []
 
     def post_trainer_create(self, cfg: Any, trainer: Any) -> None:
-        if in_job():  # Axolotl saves beside the Trainer, and all learners would write the same files.
-            cfg.output_dir = trainer.args.output_dir
-            if cfg.auto_resume_from_checkpoints and not cfg.resume_from_checkpoint:
-                cfg.resume_from_checkpoint = True  # Axolotl would also choose one that a kill has left incomplete.
+        if in_job() and cfg.auto_resume_from_checkpoints and not cfg.resume_from_checkpoint:
+            cfg.resume_from_checkpoint = True  # Axolotl would also choose one that a kill has left incomplete.

@@ -13,17 +13,19 @@ import transformers
 
 from . import chance
 from ._core.job import manifest_settings, planned_learners, require_tokens
-from ._core.library import Error, Interrupted, announce, in_job, log
+from ._core.library import Error, Interrupted, in_job, log
 from ._data import loaders
 from ._data.stream import Stream
 from ._libraries import transformers as internals
 from ._model import pretrained
 from ._model.description import exported_config
 from ._trainers import tokens as counting
-from ._trainers import trainer_folders, trainer_publishing
+from ._trainers import trainer_publishing
+from ._trainers.decisions import name_export
 from ._trainers.driver import Driver
 from ._trainers.plan import Plan
 from ._trainers.trainer_best import Best
+from ._trainers.trainer_folders import Folders
 from ._trainers.trainer_schedule import Lengths, Schedule
 from ._trainers.trainer_tracking import Tracking
 from .data import Sampler
@@ -40,7 +42,8 @@ class TrainerCallback(transformers.TrainerCallback):
     - the Trainer's data are the job's: the learners train on each item once before any comes again
     - the Trainer's learning rate follows the job's progress, so a learner that joins late has that of the others
     - W&B and MLflow get one run for the job
-    - output_dir gets a folder for each learner
+    - each learner keeps its checkpoints in a folder below output_dir; the final saves go to output_dir itself
+    - with load_best_model_at_end, the job exports the best model
     - after `diloco run`, from_pretrained opens the run's folder `final`; `whole` for a model of which a part is frozen
 
     share_data   False: the job does not assign data. Each learner reads a dataset or a Hugging Face stream in an order
@@ -71,6 +74,7 @@ class TrainerCallback(transformers.TrainerCallback):
         trainer = _calling_trainer()
         if trainer is not self._trainer:
             self._attach(trainer)
+            self._folders.enter_own()
             log.warning("diloco.TrainerCallback was added after Trainer(...), so this learner leaves when its own "
                         "epochs are over. Pass it in callbacks=[...] to train to the end of the job")
         _check_options(trainer, self._others.get("state") or {})
@@ -132,6 +136,9 @@ class TrainerCallback(transformers.TrainerCallback):
 
     # --- inside ---
 
+    def _has_the_result(self):
+        return self.learner is not None and self.learner.has_result and self.learner.is_main_learner
+
     def _follow(self, state):
         self._lengths.expose(self._plan.total(state.global_step))
         self._schedule.follow()
@@ -140,8 +147,8 @@ class TrainerCallback(transformers.TrainerCallback):
         self._trainer, self._lengths, self._plan = trainer, Lengths(trainer), None
         internals.check(trainer)
         self._script_scheduler = internals.script_scheduler(trainer)
-        trainer_publishing.restrict(trainer, lambda: self.learner if self._trainer is trainer else None)
-        trainer_folders.separate(trainer)
+        self._folders = Folders(trainer)
+        trainer_publishing.restrict(trainer, self._folders, lambda: self.learner if self._trainer is trainer else None)
         self._wrap_lengths(trainer)
         self._wrap_events(trainer)
         self._wrap_step(trainer)
@@ -186,12 +193,16 @@ class TrainerCallback(transformers.TrainerCallback):
                 self._tracking.stop()
             elif event == "on_step_end" and self._is_training:
                 self._lengths.correct_epoch()
+            if event == "on_train_end" and self._has_the_result():
+                self._folders.leave_own()
             if self._best is not None:
                 self._best.before(event)
             control = call_event(event, args, state, control, **options)
             if self._best is not None:
                 self._best.after(event)
             if event == "on_train_end":
+                if self._has_the_result() and self.learner.is_main:
+                    name_export(self._best and self._best.loaded_folder())
                 self._best = None  # Later evaluations are no part of training.
                 if self._tracking is not None:
                     self._tracking.end()
@@ -298,9 +309,6 @@ def _check_options(trainer, state):
     if getattr(trainer.args, "sync_ref_model", False) and not is_handed_over:
         log.warning("sync_ref_model changes the reference model, and a replacement would start with the first one again: "
                     "pass it as TrainerCallback(state=dict(reference=ref_model)), or turn that option off")
-    if trainer.args.load_best_model_at_end:
-        announce("load_best_model_at_end does not affect final/, which holds the job's last weights. The job's "
-                 "best checkpoint is in its results, under best-checkpoint")
 
 
 def save(model, processing_class, run):

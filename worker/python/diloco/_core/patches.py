@@ -14,6 +14,7 @@ PATCHES = {  # With the module that says why.
     "BaseProcess.start": "loader_workers", "forkserver.connect_to_new_process": "loader_workers",
     "sys.addaudithook": "audit", "torch.serialization._open_zipfile_writer": "_state.outcome",
     "safetensors.torch.serialize_file": "_state.outcome", "register_optimizer_step_pre_hook": "_optim.adapter",
+    "huggingface_hub.utils.DEFAULT_IGNORE_PATTERNS": "_trainers.trainer_folders",
     "atexit": "member, audit, tracker, _data.stream_parts, _jax"}
 
 

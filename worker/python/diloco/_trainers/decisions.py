@@ -6,6 +6,7 @@ when it becomes the main one:
     best-checkpoint/decisions.json      the scores and counters of the last evaluation
     best-checkpoint/NAME/               the files of the best checkpoint by one metric
     best-checkpoint/NAME/scores.json    its score and fingerprints, and those of the checkpoint before it
+    exported-model                      the path of the checkpoint that the job exports in place of its last weights
 
 A checkpoint replaces the last one file by file, since the job has room for only one. A pod may be lost before all files
 are stored, so a reader takes the score whose fingerprints fit them."""
@@ -26,7 +27,7 @@ from .._core.library import Error, log
 from .._core.results import results_dir, small_results_dir
 from .tokens import gather
 
-FOLDER, RECORD, SCORES = "best-checkpoint", "decisions.json", "scores.json"
+FOLDER, RECORD, SCORES, EXPORTED = "best-checkpoint", "decisions.json", "scores.json", "exported-model"
 SAMPLES, SAMPLE_BYTES = 16, 1 << 16
 
 
@@ -52,6 +53,16 @@ def _fingerprint(path: pathlib.Path) -> int:
 
 def _folder_name(key: str) -> str:
     return re.sub(r"[^A-Za-z0-9_-]", "_", key)
+
+
+def name_export(checkpoint: pathlib.Path | None) -> None:
+    """Let the job export a checkpoint of its results, or with None its last weights. Call in the main process."""
+    if checkpoint is not None:
+        with audit.unreported():
+            (results_dir() / EXPORTED).write_text(f"{checkpoint.relative_to(results_dir()).as_posix()}\n")
+        return
+    with contextlib.suppress(Error, FileNotFoundError, NotADirectoryError):  # Then the job has no such file.
+        (small_results_dir() / EXPORTED).unlink()
 
 
 class Decisions:
@@ -116,6 +127,13 @@ class Decisions:
                 os.replace(stage / name, folder / name)
             for name in {name for version in earlier for name in version["files"]} - files.keys():
                 (folder / name).unlink()
+
+    def folder_with(self, key: str, score: float) -> pathlib.Path | None:
+        """Return the folder of the job's best checkpoint, if that is complete and has this score."""
+        with self._surviving("read"):
+            if (found := self._checkpoint(results_dir() / FOLDER / _folder_name(key))) and found[0] == score:
+                return pathlib.Path(found[1])
+        return None
 
     def _checkpoint(self, folder: pathlib.Path) -> tuple[float, str] | None:
         versions = self._load(folder / SCORES) or []

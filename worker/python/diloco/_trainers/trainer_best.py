@@ -35,6 +35,18 @@ class Best:
             self._has_changed = False
             self._publish()
 
+    def loaded_folder(self) -> pathlib.Path | None:
+        """Call after training. Return the job's copy of the checkpoint that the Trainer has loaded, if any."""
+        state = self._trainer.state
+        if not self._trainer.args.load_best_model_at_end or state.best_model_checkpoint is None:
+            return None
+        folder = self._decisions.folder_with(self._key, float(state.best_metric))
+        if folder is None or not any(folder.glob("*.safetensors")):
+            log.warning("the export has the job's last weights, since its best checkpoint has no whole model: to keep "
+                        "the best one, call trainer.save_model() after training")
+            return None
+        return folder
+
     def _stoppers(self) -> list[Any]:
         return [one for one in self._trainer.callback_handler.callbacks
                 if isinstance(one, transformers.EarlyStoppingCallback)]

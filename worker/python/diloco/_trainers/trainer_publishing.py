@@ -2,18 +2,18 @@
 from __future__ import annotations
 
 import functools
-import pathlib
+import os
 from collections.abc import Callable
 from typing import Any
 
 from .._libraries import transformers as internals
 from .publishing import INTERRUPTED, guard
 from .shared_paths import take_turns
+from .trainer_folders import Folders
 
 
-def restrict(trainer: Any, current_learner: Callable[[], Any]) -> None:
-    """Call before output_dir becomes the learner's own folder."""
-    train, repository, is_training = trainer.train, pathlib.Path(trainer.args.output_dir).absolute().name, False
+def restrict(trainer: Any, folders: Folders, current_learner: Callable[[], Any]) -> None:
+    train, is_training = trainer.train, False
 
     @functools.wraps(train)
     def watched_train(*arguments: Any, **options: Any) -> Any:
@@ -40,13 +40,22 @@ def restrict(trainer: Any, current_learner: Callable[[], Any]) -> None:
 
     def against_pushing(*_arguments: Any, **_options: Any) -> str | None:
         if trainer.args.hub_model_id is None and trainer.hub_model_id is None:
-            trainer.args.hub_model_id = repository  # The Trainer would name it after the learner's folder.
+            # The Trainer would name it after the learner's folder.
+            trainer.args.hub_model_id = os.path.basename(os.path.abspath(folders.scripts))
         if is_interrupted():
             return INTERRUPTED
         return "" if trainer.args.load_best_model_at_end and not is_main() else None  # It may lack the job's best.
 
+    def write_model(output_dir: Any = None, state_dict: Any = None) -> None:
+        """The script may load the model from its output_dir by name, before the main learner has saved it there."""
+        if output_dir == folders.own and result_path(output_dir) and os.environ.get("DILOCO_RUN"):
+            write(folders.scripts, state_dict=state_dict and dict(state_dict))  # A save can empty the dict.
+        write(output_dir, state_dict=state_dict)
+
     trainer.train = watched_train
     guard(trainer, "save_model", against_saving)
     take_turns(trainer, internals.WRITE_MODEL, current_learner, result_path)
+    write = getattr(trainer, internals.WRITE_MODEL)
+    setattr(trainer, internals.WRITE_MODEL, write_model)
     guard(trainer, "push_to_hub", against_pushing)
     guard(trainer, internals.PUSH_CHECKPOINT, lambda *_, **__: None if is_main() else "")
