@@ -18,6 +18,7 @@ from torch.utils.data import DataLoader, DistributedSampler
 from diloco._model import unexchanged
 from diloco._core.checks import decay_end
 from diloco._core.rate_judge import RateJudge
+from diloco._optim import objects
 from diloco._state.pace import JobPace
 from diloco._state.schedule import Schedule
 
@@ -98,31 +99,41 @@ class ByCounter(lr_scheduler.CosineAnnealingLR):
         super().step()
 
 
-def run(make, progresses, steps=LENGTH, is_steady=False, steps_late=False):
-    """Returns the rate after each step and the warnings. Without `steps` there is no job."""
+def run(make, progresses, steps=LENGTH, is_steady=False, steps_late=False, learners=1, every=1):
+    """Returns the rate after each step, and the warnings or the refusal. Without `steps` there is no job. The script
+    steps its schedulers at `every` step."""
     optimizer, rates = torch.optim.SGD([torch.zeros(1, requires_grad=True)], lr=1.0), []
     scheduler, heard = make(optimizer), logging.handlers.BufferingHandler(100)
     schedule, judge = Schedule([optimizer], scheduler, set()), RateJudge(False)
+    judge.pass_steps = every
     schedule.begin(None, False, JobPace(0, 0, is_steady))
     logging.getLogger("diloco").addHandler(heard)
     with warnings.catch_warnings():
         warnings.simplefilter("error")
         for step, progress in enumerate(progresses, 1):
             optimizer.step()
-            if not steps_late:
-                scheduler.step()
+            for one in objects.flatten(scheduler, "scheduler") if not steps_late and step % every == 0 else ():
+                one.step()
             schedule.stepped(step)
             if steps:
-                schedule.follow(JobPace(progress, steps, is_steady))
+                schedule.follow(JobPace(progress, steps, is_steady, learners=learners))
                 schedule.report(judge, None)
             if steps_late:
                 scheduler.step()
             rates.append(optimizer.param_groups[0]["lr"])
     logging.getLogger("diloco").removeHandler(heard)
+    try:
+        judge.raise_if_refused()
+    except diloco.Refused as refusal:
+        return rates, [f"refused: {refusal}"]
     return rates, [record.getMessage() for record in heard.buffer]
 
 
-EVEN = [step / LENGTH for step in range(1, LENGTH + 1)]
+def even(steps):
+    return [step / steps for step in range(1, round(steps) + 1)]
+
+
+EVEN = even(LENGTH)
 # Learners leave, then more come than there were, and the last one trains past the budget.
 UNEVEN = [min(place / LENGTH, 1) for place in (*range(1, 50), *(50 + i / 4 for i in range(200)), *range(100, 230, 3))]
 
@@ -132,6 +143,10 @@ def test_schedules_of_known_length_follow_the_job(_build):
         plain = run(make, EVEN, steps=None)[0]
         check(run(make, EVEN) == (plain, []), f"{name}: an undisturbed job has another schedule")
         check(run(make, UNEVEN[:LENGTH], is_steady=True)[0] == plain, f"{name}: a job's only learner has another one")
+        for steps in (1.2 * LENGTH, 3 * LENGTH):
+            rates, heard = run(make, even(steps), steps, is_steady=True)
+            rest = rates[rates.index(max(rates)):]
+            check(rest == sorted(rest, reverse=True) and rest[-1] < 1e-3 and not heard, f"{name} climbs in {steps}")
         for steps_late in (False, True):
             rates, heard = run(make, UNEVEN, steps_late=steps_late)
             for progress, rate in zip(UNEVEN, rates):
@@ -161,23 +176,72 @@ def test_the_end_of_a_decay_is_found_from_its_values(_build):
         check((found := decay_end(schedule, 10**7)) == end, f"row {row}: {found}")
 
 
-def test_other_schedules_warn_early(_build):
+def drops(rates):
+    return [round(step / len(rates), 2) for step in range(1, len(rates)) if rates[step] < rates[step - 1]]
+
+
+def constant(optimizer, factor):
+    return lr_scheduler.ConstantLR(optimizer, factor, 10**9)
+
+
+def test_milestones_are_reached_once_with_any_batch(_build):
+    """They are at 60 % and 85 % of 1,000 steps. A learner has these steps only if the script has divided its batch."""
+    for make, every in (
+            (lambda optimizer: lr_scheduler.MultiStepLR(optimizer, [600, 850]), 1),
+            (lambda optimizer: lr_scheduler.MultiStepLR(optimizer, [600, 850, 10**5]), 1),
+            (lambda optimizer: lr_scheduler.MultiStepLR(optimizer, [60, 85]), 10),
+            (lambda optimizer: lr_scheduler.LambdaLR(optimizer, lambda at: 0.1 ** ((at >= 600) + (at >= 850))), 1),
+            (lambda own: lr_scheduler.ChainedScheduler([constant(own, 1), lr_scheduler.MultiStepLR(own, [600, 850])]),
+             1),
+            (lambda own: lr_scheduler.SequentialLR(own, [constant(own, 0.1 ** i) for i in range(3)], [600, 850]), 1)):
+        for learners, steps in ((2, 500), (4, 250), (2, 1000), (4, 1000), (1, 1000)):
+            rates, heard = run(make, even(steps), steps, learners == 1, learners=learners, every=every)
+            check(len(found := drops(rates)) == 2 and math.dist(found, (0.6, 0.85)) < 0.03 and not heard
+                  and rates == sorted(rates, reverse=True), f"{learners} learners of {steps} steps: {found}, {heard}")
+    at_the_end = run(lambda optimizer: lr_scheduler.MultiStepLR(optimizer, [500, 1000]), even(980), 980, learners=2)
+    check(drops(at_the_end[0]) == [0.51], f"{drops(at_the_end[0])}")
+
+
+def test_a_schedule_per_epoch_runs_its_course_once_in_any_loop(_build):
+    for make in (lambda optimizer: lr_scheduler.CosineAnnealingLR(optimizer, 8),
+                 lambda optimizer: lr_scheduler.LambdaLR(optimizer, lambda at: (1 + math.cos(math.pi * at / 8)) / 2)):
+        alone = run(make, even(160), steps=None, every=20)[0]
+        check(run(make, even(160), 160, learners=2, every=20) == (alone, []), "a job that fits has other rates")
+        for steps in (80, 180, 300):
+            rates, heard = run(make, even(steps), steps, steps > 160, learners=1 + (steps < 160), every=20)
+            check(rates == sorted(rates, reverse=True) and math.isclose(rates[-2], alone[-2]) and not heard
+                  and abs(rates[steps * 9 // 16] - 0.5) < 0.2, f"{steps} steps: {rates}, {heard}")
+
+
+def test_other_schedules_keep_their_course_or_are_refused(_build):
+    def pair(optimizer):
+        return [lr_scheduler.LinearLR(optimizer, 0.1, 1, 10), lr_scheduler.MultiStepLR(optimizer, [150])]
+
     early, progress = UNEVEN[:90], [0.5]
+    for make in (lambda optimizer: lr_scheduler.LambdaLR(optimizer, lambda step: (1 + step) ** -0.5),
+                 lambda optimizer: lr_scheduler.ExponentialLR(optimizer, 0.99)):
+        plain, (rates, heard) = run(make, EVEN, steps=None)[0], run(make, UNEVEN)
+        check(run(make, EVEN, learners=2) == (plain, []), "an undisturbed job has another schedule")
+        check(math.isclose(rates[-1], plain[-1]) and rates == sorted(rates, reverse=True) and not heard, f"{rates}")
     for make, steps, text in (
-            (lambda optimizer: lr_scheduler.LambdaLR(optimizer, lambda step: (1 + step) ** -0.5), LENGTH, "drifted"),
-            (lambda optimizer: lr_scheduler.ExponentialLR(optimizer, 0.99), LENGTH, "drifted"),
-            (SCHEDULERS["cosine"], 100 * LENGTH, "lasts 200 steps, but the job's budget lasts about 20000"),
+            (SCHEDULERS["cosine"], 100 * LENGTH, "CosineAnnealingLR lasts 200 steps, but the job's budget lasts about"),
+            (pair, LENGTH, "refused: MultiStepLR counts this learner's steps, which have drifted"),
             (lambda optimizer: lr_scheduler.LambdaLR(optimizer, lambda _: 1 - progress[0]), LENGTH, None),
             (lambda optimizer: lr_scheduler.LambdaLR(optimizer, lambda step: min(step / 10, 1)), LENGTH, None),
             (lambda optimizer: lr_scheduler.LinearLR(optimizer, 0.1, 1, 40), LENGTH, None)):
         rates, heard = run(make, early, steps)
         check(rates == run(make, early, steps=None)[0], f"the schedule was changed: {heard}")
-        check([text in line and "learner.progress" in line for line in heard] == [True] * bool(text), f"{heard}")
+        check([line.startswith(text) and "learner.progress" in line for line in heard] == [True] * bool(text), heard)
         check(steps != LENGTH or not run(make, EVEN)[1], "a warning in an undisturbed job")
-    check("drifted" in run(lambda optimizer: ByCounter(optimizer, LENGTH), early)[1][0], "step(n) undoes the pacing")
+    check("refused" in run(lambda optimizer: ByCounter(optimizer, LENGTH), early)[1][0], "step(n) undoes the pacing")
+    check("refused" in run(pair, even(100)[:20], 100, learners=2)[1][0], "a milestone that is never reached")
+    for learners in (1, 2):
+        heard = run(lambda own: lr_scheduler.StepLR(own, 2), EVEN, LENGTH, learners == 1, False, learners, every=20)[1]
+        check(["refused" in line and "learner.epochs" in line for line in heard] == [True] * (learners - 1), heard)
 
 
 if __name__ == "__main__":
     main([test_a_resized_learner_continues, test_schedules_of_known_length_follow_the_job,
           test_a_late_decay_is_reached_with_a_share_of_the_steps, test_the_end_of_a_decay_is_found_from_its_values,
-          test_other_schedules_warn_early])
+          test_milestones_are_reached_once_with_any_batch, test_a_schedule_per_epoch_runs_its_course_once_in_any_loop,
+          test_other_schedules_keep_their_course_or_are_refused])

@@ -162,7 +162,10 @@ def scheduled(style, steps, peak=0.1):
         rates.append(before - model.weight.item())
         if scheduler is not None and (style != "epochs" or step % 30 == 29):
             scheduler.step(*[1.0] * (style == "plateau"))
-        learner.step(tokens=10)
+        try:
+            learner.step(tokens=10)
+        except diloco.Refused as refused:
+            print("refused:", refused, flush=True)
     if os.environ["DILOCO_UID"] == "killed":
         signal.raise_signal(signal.SIGKILL)
     return rates
@@ -180,7 +183,7 @@ def test_the_schedule_continues_after_a_kill(build):
         ("plateau", "", [0.025] * 3, ""),
         ("too short", "", [0.004] * 3, ""),
         ("hands off", "", [cosine(step) for step in range(3)], ""),
-        ("loop counter", "", [cosine(79), cosine(1), cosine(2)], "use learner.steps"),
+        ("loop counter", "", [cosine(79), cosine(1), cosine(2)], "use learner.steps or learner.progress. If"),
         ("ordinary", "lower peak", [rate / 2 for rate in continued], ""),
         ("ordinary", "files lost", [0, *continued[1:]], ""),
         ("ordinary", "rollback", [0, *continued[1:]], ""),

@@ -9,7 +9,7 @@ import pathlib
 import re
 
 from lib.ensemble import check, main
-from lib.torch_jobs import Job
+from lib.torch_jobs import Job, diloco
 from lib.warning_scripts import SCRIPTS
 
 # isort: split
@@ -44,9 +44,11 @@ def all_warnings():
     for path in (ROOT / "worker/python/diloco").rglob("*.py"):
         for call in (node for node in ast.walk(ast.parse(path.read_text())) if isinstance(node, ast.Call)):
             name = ast.unparse(call.func).rpartition(".")[2]
-            if name in ("warning", "warn_once") or (name, path.stem) == ("_warn", "rate_judge"):
-                yield from () if isinstance(text := call.args[0], ast.Name) else [ast.literal_eval(text)]
-    for text in re.findall(r"WARN\(out, DL_AUDIT_(.*?)\);", (ROOT / "syncer/core/report/audit.c").read_text(), re.DOTALL):
+            if name in ("warning", "warn_once", "_object"):
+                text = call.args[name == "_object"]
+                yield from () if isinstance(text, ast.Name) else [ast.literal_eval(text)]
+    audit = (ROOT / "syncer/core/report/audit.c").read_text()
+    for text in re.findall(r"WARN\(out, DL_AUDIT_(.*?)\);", audit, re.DOTALL):
         yield re.sub(r'"\s+"', "", text)
 
 
@@ -64,7 +66,10 @@ def test_each_script_gets_its_warnings(build):
     def run(script):
         logging.getLogger("diloco").addHandler(logging.FileHandler("said.txt"))
         loader_lengths.watch()
-        script()
+        try:
+            script()
+        except diloco.Refused as refusal:  # The rate's judge has one text for both.
+            pathlib.Path("refused.txt").write_text(str(refusal))
 
     missing = []
     for script, texts, budget, learners, ranks, starts, sync in SCRIPTS:
@@ -72,9 +77,10 @@ def test_each_script_gets_its_warnings(build):
             for start in range(starts):
                 job.fork_learner(f"l{start}", start, functools.partial(run, script), ranks)
                 job.result(f"l{start}.0")
-            if learners > 1:
+            if learners > 1 and not (job.folder / "refused.txt").exists():
                 job.wait_exit("syncer-0", 60)
-            said = "".join(path.read_text() for name in ("said.txt", "*/status.json") for path in job.folder.glob(name))
+            said = "".join(path.read_text() for name in ("said.txt", "refused.txt", "*/status.json")
+                           for path in job.folder.glob(name))
         missing += [text for text in texts if text not in said]
     check(not missing, f"{missing}")
 

@@ -47,10 +47,8 @@ class Loop:
     @property
     def follows_job(self):
         """Whether the guide promises the script's own course of the rate."""
-        if self.schedule in ("cosine per step", "progress"):
-            return True
         is_undisturbed = self.learners == 1 and self.killed_at is None
-        return is_undisturbed or (self.has_job_epochs and self.schedule.endswith("epoch"))
+        return is_undisturbed or self.has_job_epochs or not self.schedule.endswith("epoch")
 
     @property
     def margin_steps(self):

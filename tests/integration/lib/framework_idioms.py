@@ -60,7 +60,14 @@ class Module(lightning.LightningModule):
         return [optimizer], [{"scheduler": scheduler, "interval": "step"}]
 
 
-def fit(on_step, score=None, callbacks=(), **options):
+class ModuleWithMilestones(Module):
+    def configure_optimizers(self):
+        optimizer, steps = torch.optim.SGD(self.parameters(), 0.01), idioms.EPOCHS * idioms.ITEMS // idioms.BATCH
+        at = [round(share * steps / self.trainer.world_size) for share in (0.6, 0.85)]
+        return [optimizer], [{"scheduler": torch.optim.lr_scheduler.MultiStepLR(optimizer, at), "interval": "step"}]
+
+
+def fit(on_step, score=None, callbacks=(), kind=Module, **options):
     """Returns the trainer and a function that trains."""
     torch.manual_seed(0)
     ranks = {"devices": 2, "strategy": "ddp"} if "RANK" in os.environ else {}
@@ -68,7 +75,7 @@ def fit(on_step, score=None, callbacks=(), **options):
                              max_epochs=idioms.EPOCHS, enable_checkpointing=bool(score), num_sanity_val_steps=0,
                              callbacks=[diloco.LightningCallback(), *callbacks], **ranks, **options)
     loaders = [torch.utils.data.DataLoader(rows, idioms.BATCH) for rows in (ROWS, ROWS[:2])]
-    return made, lambda: made.fit(Module(on_step, score), *loaders[:2 if score else 1])
+    return made, lambda: made.fit(kind(on_step, score), *loaders[:2 if score else 1])
 
 
 def trainer_that_publishes():
@@ -90,5 +97,13 @@ def lightning_that_publishes():
         made.save_checkpoint(f"results/after-{round(made.global_step / made.estimated_stepping_batches, 1)}")
 
 
+def lightning_with_milestones():
+    _, train = fit(lambda own: idioms.note_batch(own.optimizers[0].param_groups[0]["lr"]), kind=ModuleWithMilestones)
+    idioms.start_together()
+    train()
+
+
 FRAMEWORKS = {run.__name__: idioms.Idiom(run, idioms.DISTURBANCES)
               for run in (trainer_that_publishes, lightning_that_publishes)}
+FRAMEWORKS["lightning_with_milestones"] = idioms.Idiom(lightning_with_milestones, idioms.SAME_BUDGET,
+                                                       disturbances=idioms.SAME_BUDGET)

@@ -14,6 +14,7 @@ import json
 import math
 import os
 import pathlib
+import re
 import signal
 import subprocess
 import sys
@@ -207,6 +208,27 @@ def own_epoch_loop(own):
         epoch += 1
 
 
+def geometric_decay_in_an_own_loop(own):
+    """PyTorch's tutorials."""
+    scheduler, learner, epoch = lr_scheduler.ExponentialLR(own.optimizer, 0.5), own.join(), 0
+    while epoch < EPOCHS or learner.in_job:
+        for batch in own.loader:
+            if not own.train(batch):
+                return
+        scheduler.step()
+        epoch += 1
+
+
+def milestones_per_step(make, own):
+    """Detectron and other recipes that count iterations. The milestones are at 60 % and 85 % of the script alone."""
+    steps = EPOCHS * ITEMS // (BATCH * own.ranks)
+    scheduler = make(own.optimizer, [round(0.6 * steps), round(0.85 * steps)])
+    for _ in own.epochs():
+        for batch in own.loader:
+            own.train(batch)
+            scheduler.step()
+
+
 def warm_restarts(own):
     """PyTorch's documentation of CosineAnnealingWarmRestarts."""
     scheduler, batches = lr_scheduler.CosineAnnealingWarmRestarts(own.optimizer, EPOCHS + 1), len(own.loader)
@@ -298,6 +320,14 @@ PLAIN = {loop.__name__: Idiom(plain(loop), clean) for loop, clean in (
 PLAIN["length_of_each_epoch"] = Idiom(plain(length_of_each_epoch), STEADY[:1], "array_by_batch_index")
 PLAIN["length_from_the_dataset"] = Idiom(plain(length_from_the_dataset), (), "array_by_batch_index")
 PLAIN["scheduler_and_mean_loss"] = Idiom(plain(scheduler_and_mean_loss), (), "ramp_beside_a_scheduler")
+PLAIN["geometric_decay_in_an_own_loop"] = Idiom(plain(geometric_decay_in_an_own_loop))
+PLAIN |= {name: PLAIN[name]._replace(may_be_refused=True) for name in (
+    "table_from_an_earlier_length", "global_counter", "length_from_the_dataset", "geometric_decay_in_an_own_loop")}
+SAME_BUDGET = tuple(one for one in DISTURBANCES if one != "doubled budget")  # That would reach the milestones anyway.
+PLAIN |= {f"milestones_per_step_of_{name}": Idiom(plain(functools.partial(milestones_per_step, make)), SAME_BUDGET,
+                                                  disturbances=SAME_BUDGET)
+          for name, make in (("MultiStepLR", lr_scheduler.MultiStepLR), ("a_function", lambda optimizer, at: (
+              lr_scheduler.LambdaLR(optimizer, lambda step: 0.1 ** sum(step >= one for one in at)))))}
 
 
 class Outcome(NamedTuple):
@@ -480,7 +510,8 @@ def check_row(build, name, idiom, disturbances=None):
             found, warnings = in_job(build, idiom, disturbance, at_stop=stopped.append)
         except Refusal as refusal:
             print(cell := f"{name}, {disturbance}: refused: {refusal}"[:200], flush=True)
-            failures += [cell] * (not idiom.may_be_refused or "learner.progress" not in str(refusal))
+            failures += [cell] * (not idiom.may_be_refused
+                                  or not re.search(r"learner\.(progress|epochs)", str(refusal)))
             continue
         if stopped and (early := differences_at_stop(stopped[0], under_ddp(build, idiom, is_interrupted=True))):
             is_excused = disturbance not in idiom.clean and warnings and "files" not in early[-1]

@@ -51,7 +51,7 @@ warns("use a second loader", budget=BUDGET // 2)(row("evaluation_that_reads_the_
 warns("has ended with its epoch", budget=BUDGET // 8)(row("array_by_batch_index"))
 warns("an epoch comes again", budget=BUDGET * 5 // 8)(row("step_limit"))
 warns("script's count of batches", budget=BUDGET // 2)(row("table_from_an_earlier_length"))
-warns("counts this learner's epochs", budget=BUDGET // 2, learners=2)(row("own_epoch_loop"))
+warns("counts this learner's epochs", budget=BUDGET, learners=2)(row("geometric_decay_in_an_own_loop"))
 warns("schedule_steps=")(lambda: rate_judge.RateJudge(False).hidden_schedule(2))
 warns("miscounts its budget")(lambda: checks.check_total(mock.Mock(size=2, gather_numbers=lambda _: [4, 8]), 4, 0))
 warns("does not keep the files")(diloco.results_dir)
@@ -207,6 +207,12 @@ def unreachable_best_checkpoint():
         lightning_best.Best(mock.Mock(callbacks=[saver]), learner).publish()
         decisions.Decisions.read = lambda _, keys: ({}, {keys[0]: decisions.Kept(0, "elsewhere", False)})
         trainer_best.Best(mock.Mock(**{"state.best_model_checkpoint": None}), learner)
+
+
+@warns("the export has the job's last weights")
+def best_checkpoint_without_a_whole_model():
+    decisions.Decisions.keep = lambda *_: None
+    frameworks.trainer(id, score=lambda _: 1).train()
 
 
 @warns("was added after Trainer")

@@ -153,6 +153,7 @@ class Learner(BaseLearner, Member):
                 data.find_data_parallelism(not (is_sharded or self._sharded or self._has_stages))
             if self.ranks.is_leader:
                 self._begin_audit(given, data.source)
+                self._judge.may_refuse, self._judge.pass_steps = not self._state.has_counters, data.pass_steps
                 data.report_fields(self)
                 outcome.watch_torch_save()
         if self.ended is not None:  # A loop that counts steps hears of the end only from its first step.

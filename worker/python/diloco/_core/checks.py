@@ -4,6 +4,7 @@ rate_judge.py judges the learning rate, and the syncer whatever needs several le
 from __future__ import annotations
 
 import enum
+import functools
 import hashlib
 import math
 from collections.abc import Callable, Iterator
@@ -118,24 +119,42 @@ def check_total(ranks: Orders, tokens: int, records: int) -> None:
                     "the tokens of all processes together", sorted({int(count) for count in counts}))
 
 
+def _value(schedule: Callable[[int], float], step: int) -> float:
+    try:
+        return max(float(schedule(step)), 0.0)
+    except Exception:  # A schedule may refuse steps beyond its end in any way.
+        return math.inf
+
+
+def _grid(step: int, limit: int) -> Iterator[int]:
+    while step <= limit:
+        yield step
+        step += 1 + step // GRID
+
+
+def stairs(schedule: Callable[[int], float], limit: int) -> list[int]:
+    """Return about where, up to `limit`, a function of the step drops from one level to the next."""
+    if _value(schedule, 1) != _value(schedule, 1):  # It has a state, which further calls would disturb.
+        return []
+    steps = list(_grid(0, limit))
+    values = [_value(schedule, step) for step in steps]
+    return [step for step, *near in zip(steps[2:], values, values[1:], values[2:], values[3:])
+            if near[0] == near[1] > near[2] == near[3]]
+
+
+def rises_after(schedule: Callable[[int], float], end: int) -> bool:
+    return _value(schedule, end) < _value(schedule, end + 1 + end // 4) < math.inf
+
+
 def decay_end(schedule: Callable[[int], float], limit: int) -> int:
     """Return the step at which a function of the step has gradually fallen to its lowest value.
 
     It is 0 if there is no such step up to `limit`, as with a constant rate, a staircase, restarts, or a decay that only
     approaches its floor."""
-    def at(step: int) -> float:
-        try:
-            return max(float(schedule(step)), 0.0)
-        except Exception:  # A schedule may refuse steps beyond its end in any way.
-            return math.inf
+    at, grid = functools.partial(_value, schedule), functools.partial(_grid, limit=limit)
 
     def is_falling(step: int) -> bool:
         return at(step + 1) < at(step)
-
-    def grid(step: int) -> Iterator[int]:
-        while step <= limit:
-            yield step
-            step += 1 + step // GRID
 
     peak, low, end = at(1), 0, 0
     if at(1) != peak:  # It has a state, which further calls would disturb.

@@ -158,6 +158,11 @@ class EpochLength:
         return True
 
     @property
+    def share(self) -> int:
+        """The batches of this learner in a whole epoch, as far as they are known."""
+        return self._share
+
+    @property
     def rest_max(self) -> float:
         """The most batches that a loop gets after the job's end."""
         return SLACK_STEPS * self._step_batches

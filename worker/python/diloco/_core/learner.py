@@ -158,6 +158,7 @@ class BaseLearner(BaseMember):
             self._stream.judge_rereading(self._progress.own + tokens, self.info.token_budget)
 
     def _step(self, tokens: int, loss: float, used: int) -> int:
+        self._judge.raise_if_refused()  # From here an error reaches all ranks.
         if self._vote_due is not None and time.monotonic() >= self._vote_due:
             self._vote_due = time.monotonic() + VOTE_SECONDS
             self._link.call("note", b"finish", 0, 0, 0, None)

@@ -37,7 +37,8 @@ class Error(RuntimeError):
 
 
 class Refused(Error):
-    """The syncer does not take this learner: another job, other tensors, a wrong token. Do not try again.
+    """The syncer does not take this learner: another job, other tensors, a wrong token. Or its script cannot give
+    the right result in a job. Do not try again.
 
     reason  "tensors", "frozen" or "data" if those differ from the job's, else ""
     fields  with "data", the job's value of each property that differs, or "none" if it has none"""

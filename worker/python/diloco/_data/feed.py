@@ -148,6 +148,11 @@ class Feed:
         """Whether a loop can go on drawing batches after `end`."""
         return isinstance(self._source, Sampler)
 
+    @property
+    def pass_steps(self) -> float:
+        """The steps of a whole pass over a dataset with a length; otherwise 0."""
+        return self._source._pass_length() / self._source.sequences if isinstance(self._source, Sampler) else 0.0
+
     def script_pass_length(self) -> int:
         """Return the length of a pass if the script's own sampler permutes the data; otherwise 0."""
         order = self._script_order()

@@ -108,8 +108,13 @@ def inner_schedulers(scheduler: Any) -> Sequence[Any]:
     return scheduler._schedulers
 
 
+def milestones(scheduler: Any) -> list[int]:
+    """Return the positions at which a SequentialLR goes on to its next part."""
+    return list(map(int, scheduler._milestones))
+
+
 def last_milestone(scheduler: Any) -> int:
-    return int(max(scheduler._milestones, default=0))
+    return max(milestones(scheduler), default=0)
 
 
 def set_last_rates(scheduler: Any, rates: list[Any]) -> None:

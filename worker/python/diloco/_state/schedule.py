@@ -51,6 +51,7 @@ class Schedule:
         self._start: list[int] = []
         self._epoch: int | None = None
         self._at_epoch: list[int] = []  # The positions when that epoch began.
+        self._at_start = self._job = JobPace(0, 0, True)
         self._steps = self._job_start = self._job_steps = self.lag = self._moved_at = 0
         self._paces: list[Pace] = []
         self._plateau: tuple[Any, float] | None = None  # A ReduceLROnPlateau and its first rate.
@@ -108,7 +109,7 @@ class Schedule:
             return self._received
         return {"origin": self._origin, "positions": [position_of(scheduler) for scheduler in self._schedulers],
                 "rates": self._rates(is_late), "states": self._states(is_late),
-                "paces": [pace.capture() for pace in self._paces]}
+                "paces": [pace.capture() for pace in self._paces], "budget": self._job.budget}
 
     def stepped(self, steps: int) -> None:
         """Note a training step. `steps` is how many a learner has made that was there from the start."""
@@ -138,9 +139,11 @@ class Schedule:
     def report(self, judge: RateJudge, audit: Audit) -> Source:
         """Call on the leader after a step. Return what sets the rate."""
         is_settled = self._steps == WATCHED_STEPS + 1 and self._job_steps > SETTLED_STEPS
-        if is_settled and self._received is not None and not self._schedulers:
+        judge.may_refuse &= len(self._paces) == len(self._schedulers)  # Others keep their position through a restart.
+        if is_settled and self._received is not None and not self._schedulers and self._growth == 1:
+            is_certain = self._received["origin"] == self._origin and not self._job.has_epochs
             for now, before in zip(self._rates(), self._received["rates"]):
-                judge.resumed(now, before)
+                judge.resumed(now, before, is_certain)
         for pace in self._paces:
             judge.scheduler(pace, self._job)
         if self._plateau is not None:
@@ -149,6 +152,12 @@ class Schedule:
         if self.is_paced or (self._paces and self._steps == self._moved_at + 1):
             return Source.JOB
         return max((pace.source for pace in self._paces), default=Source.LOOP)
+
+    @property
+    def _growth(self) -> float:
+        """The job's budget as a multiple of the one under which the received state was captured."""
+        earlier = (self._received or {}).get("budget")
+        return self._at_start.budget / earlier if earlier and self._at_start.budget else 1.0
 
     @property
     def _is_estimating(self) -> bool:
@@ -190,7 +199,7 @@ class Schedule:
             return
         self._is_pending = False
         for pace, captured in zip(self._paces, self._received.get("paces", ())):
-            pace.restore(captured, self._at_start.is_steady)
+            pace.restore(captured, self._at_start.is_steady, self._growth)
         if self._received["origin"] == self._origin:
             for scheduler, state in zip(self._schedulers, self._received["states"]):
                 scheduler.load_state_dict(objects.merged(scheduler.state_dict(), state))

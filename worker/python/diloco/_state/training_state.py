@@ -140,7 +140,7 @@ class TrainingState(Handover):
         super().begin(collected, info)
         self._is_resized = self._rest.get("ranks", self._ranks.size) != self._ranks.size
         progress = min(info.tokens_all / info.token_budget, 1.0) if info.token_budget else 0.0
-        self._at_start = self._pace(progress, 0, info.sharing_learners)
+        self._at_start = self._pace(progress, 0, info)
         self._is_late = info.tokens_all > 0
         try:
             self.steps, epoch = int(self._rest.get("steps", 0)), self._rest.get("epoch")
@@ -200,16 +200,22 @@ class TrainingState(Handover):
     def follow(self, progress: float, step_tokens: float, info: Info, epochs: Epochs | None) -> None:
         """Keep the schedule with the job's `progress`. `step_tokens` is the mean of this process's steps."""
         if self.schedule is not None and info.token_budget and step_tokens > 0:
-            learners = info.sharing_learners
-            self.schedule.follow(self._pace(progress, info.token_budget / (step_tokens * learners), learners))
+            self.schedule.follow(self._pace(progress, info.token_budget / (step_tokens * info.sharing_learners), info))
         if epochs is not None and epochs.length is not None:
             self.passes = epochs.length.passes
             if self.schedule is not None:
                 self.schedule.follow_epoch(epochs.lag, epochs.is_complete)
                 self.epoch = epochs.number + self.schedule.lag
 
-    def _pace(self, progress: float, steps: float, learners: int) -> JobPace:
-        return JobPace(progress, steps, learners == 1 and not self._is_resized, self.has_epochs)
+    def _pace(self, progress: float, steps: float, info: Info) -> JobPace:
+        learners = info.sharing_learners
+        return JobPace(progress, steps, learners == 1 and not self._is_resized, self.has_epochs, learners,
+                       info.token_budget)
+
+    @property
+    def has_counters(self) -> bool:
+        """Whether `state=` has an object that may be a schedule or a step count."""
+        return any(not state.tensors for state in self._declared)
 
     def has_received(self, tensor: torch.Tensor) -> bool:
         """Return whether `begin` has filled this part of an optimizer's tensor from a peer or a file."""

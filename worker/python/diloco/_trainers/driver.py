@@ -62,6 +62,8 @@ class Driver:
             if not frozen or refusal.reason != "tensors":
                 raise
             self.learner = Learner(model, **options)  # The job began without them.
+        if self.learner._audit is not None:
+            self.learner._judge.may_refuse = False  # A framework's steps and epochs are the job's.
         self.plan, self.is_replanned = plan, plan.join(self.learner)
         self.first_step = 0 if frozen else plan.place
         self._signals: _Signals | None = None

@@ -15,7 +15,7 @@ from .._core.library import log
 from .._data import loaders
 from .._data.stream import Stream
 from .._libraries import lightning
-from .._state.pace import hold_at_end
+from .._state.pace import hold_at_end, is_for_all_learners
 from .._state.schedule import WATCHED_STEPS
 from ..data import Sampler
 from ..learner import data_parallel_size
@@ -180,8 +180,14 @@ class FitLoop:
     def begin(self, driver: Driver) -> None:
         """Call after joining."""
         self.driver, self._schedule = driver, driver.learner._state.schedule
+        # A scheduler with the script's own numbers, not the trainer's, is stretched as in a plain loop.
+        own, learners = driver.plan.length, driver.learner.info.sharing_learners
+        has_own_numbers = self._schedule is not None and any(
+            is_for_all_learners(config.scheduler, own, own * learners)
+            for config in self._trainer.lr_scheduler_configs if config.interval == "step")
+        self._follows_plan = self._trainer.lightning_module.automatic_optimization and not has_own_numbers
         if self._schedule is not None:
-            self._schedule.is_paced = self._trainer.lightning_module.automatic_optimization
+            self._schedule.is_paced = self._follows_plan
         if self._trainer.lr_scheduler_configs:
             driver.warn_of_length()
         self._expose(driver.plan.length)
@@ -252,7 +258,7 @@ class FitLoop:
         """Step the schedulers as the job advances, not as this learner does, and never beyond their planned end."""
         module, configs = self._trainer.lightning_module, self._trainer.lr_scheduler_configs
         assert self.driver is not None
-        if not module.automatic_optimization or not self.driver.learner.info.token_budget:
+        if not self._follows_plan or not self.driver.learner.info.token_budget:
             return
         self._position += not any(config.interval == "step" for config in self._paused)
         self._resume_schedulers()
