@@ -9,7 +9,7 @@ import signal
 import time
 
 from lib.ensemble import check, main
-from lib.torch_jobs import LOSSLESS, Job, check_close, diloco, torch
+from lib.torch_jobs import LOSSLESS, Job, check_close, diloco, refusal, torch
 
 # isort: split
 from lib.drawn_frameworks import LightningScript, Net, TrainerScript, collate, dataset, transformers
@@ -163,7 +163,7 @@ def test_a_stop_after_a_signal_does_not_end_the_job(build):
 
 
 def test_lightning_with_two_ranks_and_other_data(build):
-    """Lightning adds its own distributed sampler. A learner with other data reads them for itself, as it always has."""
+    """Lightning adds its own distributed sampler. A learner with other data, as after an unseeded split, is refused."""
     def script(items, ranks):
         options = {"devices": ranks, "strategy": "ddp"} if ranks > 1 else {}
         os.environ["GROUP_RANK"] = os.environ["TORCHELASTIC_RUN_ID"] = "0"
@@ -175,10 +175,10 @@ def test_lightning_with_two_ranks_and_other_data(build):
                                    for item in batch)
         check(seen == dict.fromkeys(range(9, 61), 3), f"{seen}")
     with Job(build) as job:
-        for number, items in enumerate((400, 500)):
-            job.fork_learner(f"l{number}", number, lambda items=items: script(items, 1))
-            job.until(lambda number=number: job.learner(number)["pushesMerged"] > 0, "a merged push")
-        check("reads them for itself" in job.log("l1.0"), job.log("l1.0"))
+        job.fork_learner("first", 0, lambda: script(400, 1))
+        job.until(lambda: job.learner(0)["pushesMerged"] > 0, "a merged push")
+        job.fork_learner("other", 1, lambda: refusal(lambda: script(500, 1)))
+        check("fixed seed" in (text := job.result("other.0")) and "share_data=False" in text, text)
 
 
 def test_all_inputs_count_as_tokens(_build):

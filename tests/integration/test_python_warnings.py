@@ -33,7 +33,7 @@ ELSEWHERE = {
     "test_python_formats.py": ["other names"], "test_python_cuda.py": ["has moved to"],
     "test_python_scripts.py": ["gives another order", ", is not handed over"],
     "test_python_decisions.py": ["was not stored completely"], "test_python_parallel.py": ["is trained differently"],
-    "test_python_frameworks.py": ["reads them for itself"], "test_jax_scripts.py": ["batch statistics as weights"],
+    "test_jax_scripts.py": ["batch statistics as weights"],
     "test_python_shared_paths.py": ["has not finished saving to", "removed the main learner's copy"],
     "test_jax_stored_state.py": ["that arrived contains NaN"],
     "test_torchtitan.py": ["the data start over", "began at the start of the data"],

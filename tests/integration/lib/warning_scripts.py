@@ -87,11 +87,11 @@ def loop_that_ignores_the_step():
                 learner.step(4)
 
 
-@warns("tensors outside the model", "trains the model too", "change during training")
+@warns("trains the model too", "change during training")
 def undeclared_parts():
     (model := torch.nn.Linear(4, 4)).register_parameter("teacher", torch.nn.Parameter(torch.ones(4), False))
     second = torch.optim.SGD([model.bias], 0.01)
-    train(model, lambda _: torch.optim.SGD([model.weight, torch.nn.Parameter(torch.ones(3))], 0.01),
+    train(model, lambda _: torch.optim.SGD([model.weight], 0.01),
           lambda *_: (second.step(), model.teacher.add_(1)))
 
 

@@ -275,10 +275,6 @@ class Sampler(torch.utils.data.Sampler):
                                 "each other's items: give the sampler the same seed on all learners")
         return True
 
-    def _detach(self):
-        """Gives the loader its own sampler back."""
-        self._slot.sampler = self._original
-
     def _share_passes(self, learners):
         """Shortens an iteration to this learner's share of a pass, so that its epochs are the job's."""
         self._learners, self._whole_steps = learners, self._whole_steps or learners > 1

@@ -20,7 +20,7 @@ from ._data.feed import Feed
 from ._data.stream import Stream
 from ._diagnostics import Diagnostics
 from ._libraries import pytorch
-from ._model import fsdp1, stages
+from ._model import fsdp1, stages, unsupported
 from ._model.extra import with_extra
 from ._optim import deepspeed
 from ._state import outcome
@@ -259,6 +259,7 @@ class Learner(BaseLearner, Member):
         self._notice.step(self.ranks)
         self._state.stepped(tokens, self.info)
         if (unknown := self._state.adapter.unknown()) and not self._has_masters:
+            unsupported.check_optimizers(unknown, self._exchange.tensors)
             self._copies.add(unknown)
         self._state.adapter.end_step()
         return _Report(tokens, number, used)
@@ -315,6 +316,8 @@ class Learner(BaseLearner, Member):
         """Training has ended: saves what a resumed job and the export need."""
         with on_host():
             self._copies.evaluate()
+            if self.has_result:
+                self._state.check_averages()
             self._save_state()
             if self._has_last_weights:
                 self._exchange.end_training()

@@ -9,7 +9,7 @@ except ImportError:  # Its older name.
     import pytorch_lightning as pl
 
 from ._core.job import manifest_settings, require_tokens
-from ._core.library import Error, Refused, announce, in_job, log
+from ._core.library import Error, announce, in_job, log
 from ._libraries.lightning import restore_optimizers_now
 from ._optim import deepspeed
 from ._trainers import publishing, shared_paths
@@ -34,8 +34,8 @@ class LightningCallback(pl.Callback):
 
     Without DILOCO_JOB in the environment it does nothing. In a job training begins with the job's weights and
     ends with the job. max_steps, max_epochs and estimated_stepping_batches are the job's, and early stopping ends it.
-    Its patience and ModelCheckpoint's best checkpoint survive restarts. After `fit`, save_checkpoint does nothing in a
-    learner that has left before the job's end.
+    Its patience and ModelCheckpoint's best checkpoint survive restarts. After a stop or a preemption, `fit` ends the
+    script by raising a SystemExit, and save_checkpoint does nothing.
 
     data        a diloco.Sampler or diloco.Stream with options of its own; default: the loader that Lightning trains on
     tokens      function: how many tokens a batch has
@@ -67,26 +67,15 @@ class LightningCallback(pl.Callback):
         _check_loggers(trainer, self._report_to)
         # Lightning would load a checkpoint's optimizer state next, over the newer one that joining brings.
         restore_optimizers_now(trainer)
-        try:
-            driver = self._join(trainer, module)
-        except Refused as refusal:
-            if self._data is not None or refusal.reason != "data":
-                raise
-            log.warning("this learner's data differ from the job's, so it reads them for itself. Pass share_data=False "
-                        "to diloco.LightningCallback if that is intended, or else seed any random split")
-            self._loop.leave_ledger()
-            driver = self._join(trainer, module)
+        driver = Driver(trainer.strategy.model, self._loop.plan(), [*trainer.callbacks, module],
+                        **{"data": False if self._loop.data is None else self._loop.data,
+                           "optimizer": trainer.optimizers, **self._others})
         self.learner = driver.learner
         if self._count is count_tokens:
             require_tokens("LightningCallback", self.learner.settings)
         self._loop.begin(driver)
         if self._report_to is not None:
             self._tracker = Tracker(self.learner, self._report_to)
-
-    def _join(self, trainer, module):
-        return Driver(trainer.strategy.model, self._loop.plan(), [*trainer.callbacks, module],
-                      **{"data": False if self._loop.data is None else self._loop.data,
-                         "optimizer": trainer.optimizers, **self._others})
 
     def on_train_start(self, trainer, module):
         if self._loop is not None:

@@ -69,8 +69,8 @@ class Member(BaseMember):
                     unsupported.check_optimizers(optimizers, tensors)
                     self._has_masters = bool(which.get("masters") or self._owner.parts)  # Merges go into these.
                     self._copies.add(() if self._has_masters else self._family.roots)
-                    self._state = TrainingState(tensors, self.ranks, self._family, scheduler, scaler, state or {},
-                                                self._owner)
+                    self._state = TrainingState(model, tensors, self.ranks, self._family, scheduler, scaler,
+                                                state or {}, self._owner)
                     data.add_state(self._state.registry)
                 memory.check(self._exchange, self.ranks)
                 with self._copies.following((entry.in_model for entry in tensors), self._state and self._state.has_received):
@@ -79,6 +79,8 @@ class Member(BaseMember):
                         self._begin_state()
                 self._copies.resume()
                 self._publish()
+                if is_learner:
+                    self._state.begin_averages()
                 self._exchange.has_joined = True
         except BaseException:
             self.close()

@@ -5,7 +5,7 @@ from typing import Any
 
 import torch
 
-from .._core.library import Error, log
+from .._core.library import Error, Refused
 from ..parameters import Exchanged
 
 
@@ -23,7 +23,7 @@ def updated_in_place(optimizers: list[Any]) -> set[int]:
 
 
 def check_optimizers(optimizers: list[Any], tensors: list[Exchanged]) -> None:
-    """Raise an Error if the optimizers train only tensors that are not exchanged; warn if they train some."""
+    """Raise an Error if the optimizers train tensors that are not exchanged."""
     known = {id(tensor) for entry in tensors for tensor in (entry.tensor, entry.in_model)}
     held = [tensor for optimizer in optimizers for group in optimizer.param_groups for tensor in group["params"]]
     foreign = [tensor for tensor in held if tensor.requires_grad and id(tensor) not in known]
@@ -31,7 +31,7 @@ def check_optimizers(optimizers: list[Any], tensors: list[Exchanged]) -> None:
         raise Error("the optimizer holds none of the model's parameters, so merged updates would not reach what it "
                     "trains. Create it after sharding the model, or pass its float32 copies as masters={name: tensor}")
     if foreign:
-        log.warning("the optimizer trains %d tensors outside the model (the first has shape %s), which are neither "
-                    "exchanged nor exported: pass their module to diloco.Learner or the callback as "
-                    "extra={'loss': loss}",
-                    len(foreign), tuple(foreign[0].shape))
+        raise Refused(f"the optimizer trains {len(foreign)} tensors outside the model (the first has shape "
+                      f"{tuple(foreign[0].shape)}), which would be neither exchanged nor exported: pass their module to "
+                      "diloco.Learner or the callback as extra={'loss': loss}. Weights that each learner should keep "
+                      "for itself need an optimizer of their own, which you do not pass")

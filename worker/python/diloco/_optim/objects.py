@@ -21,10 +21,15 @@ def instances(*bases: type) -> list[Any]:
     kinds = list(bases)
     for known in kinds:
         kinds.extend(known.__subclasses__())
-    is_frozen = gc.get_freeze_count() > 0  # The search skips what gc.freeze() has set aside.
+    return [found for found in referrers(*kinds) if issubclass(type(found), bases)]
+
+
+def referrers(*targets: object) -> list[Any]:
+    """Like gc.get_referrers, but also finds what gc.freeze() has set aside."""
+    is_frozen = gc.get_freeze_count() > 0
     gc.unfreeze()
     try:
-        return [found for found in gc.get_referrers(*kinds) if issubclass(type(found), bases)]
+        return gc.get_referrers(*targets)
     finally:
         if is_frozen:
             gc.freeze()
@@ -78,7 +83,8 @@ def merged(own: Any, theirs: Any) -> Any:
     if theirs is None or plain(own) == theirs:
         return own
     if isinstance(own, torch.Tensor):
-        return own.copy_(torch.tensor(theirs, dtype=own.dtype, device=own.device))
+        value = torch.tensor(theirs, dtype=own.dtype, device=own.device)
+        return own.copy_(value) if value.numel() in (1, own.numel()) else value
     if isinstance(own, Mapping):
         return {key: merged(part, theirs.get(str(key))) for key, part in own.items()}
     if isinstance(own, (list, tuple)) and len(own) == len(theirs):

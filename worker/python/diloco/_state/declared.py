@@ -1,8 +1,7 @@
-"""The objects that a script passes as `state=`, and the search for a copy of the weights that it has not passed."""
+"""The objects that a script passes as `state=`."""
 from __future__ import annotations
 
 import numbers
-import weakref
 from collections.abc import Mapping
 from typing import Any
 
@@ -17,7 +16,6 @@ from .optimizer_state import SharedTensor
 # Tensors travel as float32, which holds these exactly. Others travel as JSON.
 _EXACT = (torch.float32, torch.bfloat16, torch.float16, torch.int16, torch.int8, torch.uint8, torch.bool)
 _CONTAINERS = {"dict": dict, "list": list, "tuple": tuple}
-_SAMPLE = 64  # Elements by which a copy is recognized.
 
 
 class _Tensor(SharedTensor):
@@ -110,39 +108,3 @@ def _decode(encoded: Any, tensors: dict[str, torch.Tensor]) -> Any:
     if kind in _CONTAINERS:
         return _CONTAINERS[kind](_decode(part, tensors) for part in content)
     return tensors[content] if kind == "part" else torch.tensor(content, dtype=getattr(torch, kind))
-
-
-def _sample(tensor: torch.Tensor) -> list[float]:
-    return list(tensor.detach().flatten()[:_SAMPLE].tolist())
-
-
-def _has_memory(tensor: torch.Tensor) -> bool:
-    """FSDP frees the memory of tensors that it keeps, and those inside vmap have none."""
-    try:
-        return bool(getattr(tensor, "untyped_storage", tensor.storage)().size())
-    except RuntimeError:
-        return False
-
-
-class StrayCopies:
-    """Tensors that equal a parameter before joining, as a moving average does. If one changes later, it is state."""
-
-    def __init__(self, parameters: list[torch.Tensor], known: list[torch.Tensor]) -> None:
-        def is_plain(tensor: torch.Tensor) -> bool:
-            return (type(tensor) in (torch.Tensor, torch.nn.Parameter) and tensor.layout == torch.strided
-                    and not (tensor.is_meta or tensor.is_nested) and _has_memory(tensor))
-
-        first = next((one for one in parameters if is_plain(one) and len(set(_sample(one))) > 2), None)
-        self._values = [] if first is None else _sample(first)
-        addresses = {tensor.data_ptr() for tensor in (*parameters, *known) if is_plain(tensor)}
-        self._copies = [] if first is None else [
-            weakref.ref(one) for one in objects.instances(torch.Tensor) if is_plain(one) and one.shape == first.shape
-            and one.data_ptr() not in addresses and _sample(one) == self._values]
-
-    def have_changed(self) -> bool:
-        """Return True once, when a copy is seen to have changed."""
-        if not any((copy := reference()) is not None and _has_memory(copy) and _sample(copy) != self._values
-                   for reference in self._copies):
-            return False
-        self._copies = []
-        return True

@@ -4,6 +4,8 @@ An optimizer creates its state in its first step, but a joiner has to declare th
 optimizer takes a probing step that changes no parameter, and is reset afterwards unless state has arrived."""
 from __future__ import annotations
 
+import contextlib
+import copy
 import math
 from typing import Any
 
@@ -16,6 +18,7 @@ from .._optim.masters import Master
 from ..parameters import Exchanged
 from ..ranks import Ranks
 from ..shards import Box, Held, box_of, local
+from . import typed_values
 
 SAMPLES = 16  # Elements by which the ranks compare their copies of a tensor.
 # Their state is moving averages of gradients, which a joiner soon has by itself.
@@ -103,6 +106,15 @@ def _numbers_only(optimizer: Any) -> dict[Any, dict[str, Any]]:
     return {}
 
 
+def _set_option(group: dict[str, Any], key: str, encoded: Any) -> None:
+    """A tensor that fits is updated in place, since a captured CUDA graph or the script may hold it."""
+    device = next((tensor.device for tensor in group["params"]), torch.device("cpu"))
+    own, value = group.get(key), typed_values.decode(encoded, device)
+    is_alike = (isinstance(own, torch.Tensor) and isinstance(value, torch.Tensor)
+                and (own.shape, own.dtype) == (value.shape, value.dtype))
+    group[key] = own.copy_(value) if is_alike else value
+
+
 class OptimizerState:
     """The state that `optimizer` keeps for the exchanged `tensors`. All ranks create it together.
 
@@ -111,7 +123,7 @@ class OptimizerState:
     def __init__(self, optimizer: Any, tensors: list[Exchanged], ranks: Ranks, is_new: bool = False) -> None:
         self.optimizer, self._initial = optimizer, {} if is_new else _numbers_only(optimizer)
         self._is_new = is_new or bool(self._initial) or not any(optimizer.state.values())
-        self._origin, self._is_per_rank = self._settings(), False
+        self._origin, self._first_options, self._is_per_rank = self._settings(), self._options(), False
         kind = type(optimizer).__name__
         if kind == "ZeroRedundancyOptimizer":
             reason = "each rank keeps a part of it outside DTensors"
@@ -134,6 +146,7 @@ class OptimizerState:
         scalars = {name: {key: value for key, value in state.items() if _is_scalar(value)} if state else None
                    for name, state in states.items()}
         return {"origin": self._origin, "settings": self._settings(), "per_rank": self._is_per_rank,
+                "typed": self._changed_options(),
                 "scalars": [scalars.get(name, {}) for name in self._names]}
 
     def restore(self, captured: dict[str, Any], with_settings: bool) -> None:
@@ -150,6 +163,11 @@ class OptimizerState:
         for holder, own, origin, now in zip(self._holders(), self._origin, captured["origin"], captured["settings"]):
             holder.update({key: objects.merged(holder.get(key), value) for key, value in now.items()
                            if own.get(key) == origin.get(key) != value})
+        for group, own, origin, changed in zip(self.optimizer.param_groups, self._origin[1:], captured["origin"][1:],
+                                               captured.get("typed", ())):
+            for key, encoded in changed.items():
+                if own.get(key) == origin.get(key) and key not in SCHEDULED:
+                    _set_option(group, key, encoded)
 
     def reset(self, is_damaged: bool = False) -> None:
         """Let the optimizer start as it would without a job. `is_damaged`: `tensors` were partly overwritten."""
@@ -245,6 +263,19 @@ class OptimizerState:
         return [attributes, *({key: objects.plain(value) for key, value in group.items() if key not in SCHEDULED}
                               for group in self.optimizer.param_groups)]
 
+    def _changed_options(self) -> list[dict[str, Any]]:
+        """Return what training has changed in each group. Unlike `_settings`, this keeps the types."""
+        return [{key: value for key, value in now.items() if repr(first.get(key, ...)) != repr(value)}
+                for now, first in zip(self._options(), self._first_options)]
+
+    def _options(self) -> list[dict[str, Any]]:
+        found: list[dict[str, Any]] = [{} for _ in self.optimizer.param_groups]
+        for options, group in zip(found, self.optimizer.param_groups):
+            for key in group.keys() - SCHEDULED:
+                with contextlib.suppress(typed_values.Unsupported):
+                    options[key] = typed_values.encode(group[key])
+        return found
+
     def _probe(self) -> str:
         """Take a step with zero gradients. Return why that failed, or an empty string."""
         members = family.inside(self.optimizer)
@@ -252,6 +283,8 @@ class OptimizerState:
         holders: list[Any] = [*map(vars, members), *groups]
         before = [dict(holder) for holder in holders]
         gradients = {tensor: tensor.grad for group in groups for tensor in group["params"] if tensor.requires_grad}
+        for group, options in zip(self.optimizer.param_groups, self._first_options):  # A step may change them in place.
+            group.update({key: copy.deepcopy(group[key]) for key in options})
         adapter.make_inert(groups)
         bitsandbytes.stop_paging([one for one in members if not bitsandbytes.is_plain(one)])
         for tensor in gradients:

@@ -21,14 +21,16 @@ from ..optimizer import examine
 from ..parameters import Exchanged
 from ..ranks import Ranks
 from ..shards import floats, local
-from .declared import Declared, StrayCopies
+from .declared import Declared
 from .late_position import LatePosition, scaler_state
 from .optimizer_state import FORGETFUL, OptimizerState, SharedTensor
 from .pace import JobPace
 from .schedule import Schedule
 from .state_exchange import StateExchange
+from .stray_copies import StrayCopies
 
-STRAY_CHECKS = (2, 16, 128)  # Steps. An average may be updated rarely.
+STRAY_CHECKS, STRAY_CHECKS_EVERY = (2, 16), 64  # Steps. An average may be updated rarely, or by the main learner only.
+_STRAY = "a copy of the weights"
 COPIES_COMPARED_AT = 2  # A step after which every moment has values.
 
 
@@ -41,8 +43,8 @@ def _find_scalers() -> list[Any]:
 class TrainingState(Handover):
     """The training state of one learner. All ranks call its methods together, except where the leader is named."""
 
-    def __init__(self, tensors: list[Exchanged], ranks: Ranks, family: Family, scheduler: Any, scaler: Any,
-                 declared: Mapping[str, Any], masters: Masters) -> None:
+    def __init__(self, model: torch.nn.Module, tensors: list[Exchanged], ranks: Ranks, family: Family, scheduler: Any,
+                 scaler: Any, declared: Mapping[str, Any], masters: Masters) -> None:
         self.adapter = Adapter(masters)
         self.epoch: int | None = None  # The one that Learner.epochs has yielded last.
         self.passes = 1.0  # Over the data, in each of those epochs.
@@ -73,7 +75,7 @@ class TrainingState(Handover):
         # The flat views that an owner of master weights keeps would pass for copies of a vector.
         trained = [entry.in_module for entry in tensors if not entry.is_buffer and not entry.is_absent
                    and not (isinstance(entry.tensor, Master) and len(entry.shape) < 2)]
-        self._strays = StrayCopies(trained, [
+        self._strays = StrayCopies(model, trained, [
             *(entry.tensor for entry in tensors), *(one for state in self._declared for one in state.originals()),
             *(value for root in family.roots for _, value in walk(root) if isinstance(value, torch.Tensor))])
         self.exchange = StateExchange(shared, ranks, device_of([local(entry.tensor) for entry in tensors]))
@@ -108,6 +110,7 @@ class TrainingState(Handover):
         if self.schedule is not None:
             self.registry["schedule"] = Entry(self.schedule.names, self.schedule.capture, self._restore_schedule,
                                               is_essential=True)
+        self.registry["averages"] = Entry(list, self._strays.capture, self._strays.restore)
         for state in self._declared:
             self._add_declared(state)
 
@@ -190,12 +193,21 @@ class TrainingState(Handover):
             state.forget()
         for optimizer in self._optimizers if self._own_steps == COPIES_COMPARED_AT else ():
             optimizer.compare_copies(self._ranks)
-        if self._is_under_way and self._own_steps in STRAY_CHECKS and self._strays.have_changed():
-            self.registry.lost.append("a copy of the weights")
+        if self._own_steps in STRAY_CHECKS or self._own_steps % STRAY_CHECKS_EVERY == 0:
+            self.check_averages()
         if self.schedule is not None:
             self.schedule.stepped(self.steps)
         if self._files is not None:
             self._save_position(self._files, info.tokens_all)
+
+    def begin_averages(self) -> None:
+        """Call once the model has the job's weights."""
+        self._strays.begin(self._is_under_way)
+
+    def check_averages(self) -> None:
+        self._strays.check()
+        if self._strays.is_lost and _STRAY not in self.registry.lost:
+            self.registry.lost.append(_STRAY)
 
     def follow(self, progress: float, step_tokens: float, info: Info, epochs: Epochs | None) -> None:
         """Keep the schedule with the job's `progress`. `step_tokens` is the mean of this process's steps."""

@@ -100,13 +100,6 @@ class FitLoop:
         self._expose(self._plan.length)
         return self._plan
 
-    def leave_ledger(self) -> None:
-        """Let this learner read its own data after all."""
-        if isinstance(self.data, Sampler):
-            self.data._detach()
-        self.data, self._shares = None, False
-        lightning.forget_data(self._trainer)
-
     def _scheduled_batches(self, accumulation: Callable[[int], int], epoch_batches: int) -> int:
         """Return the batches of the script's own run under a GradientAccumulationScheduler."""
         steps, epochs = (limit if limit >= 0 else _NEVER for limit in self._script)

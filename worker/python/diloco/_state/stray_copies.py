@@ -1,0 +1,145 @@
+"""Finds a moving average of the weights that the script has not passed as `state=`, and keeps it from starting over.
+
+In a process that joins a job under way, such an average holds the script's initial weights. So it is reset to the job's.
+A frozen reference model looks the same at first, so a copy counts as an average only once it has moved towards the
+weights, here or in an earlier learner."""
+from __future__ import annotations
+
+import weakref
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+import torch
+
+from .._core.library import Refused, announce
+from .._optim import objects
+from ..shards import local
+
+_SAMPLE = 64  # Elements by which a copy is recognized.
+_COSINE_MIN = 0.9  # Between the moves of an average and of the weights.
+_Pairs = list[tuple[torch.Tensor, torch.Tensor]]  # Each tensor of a copy, and the model's.
+
+
+def _sample(tensor: torch.Tensor) -> torch.Tensor:
+    sample: torch.Tensor = local(tensor.detach()).flatten()[:_SAMPLE].to("cpu", torch.float64, copy=True)
+    return sample
+
+
+def _is_readable(tensor: torch.Tensor) -> bool:
+    """FSDP frees the memory of tensors that it keeps, and those inside vmap have none."""
+    if not (type(tensor) in (torch.Tensor, torch.nn.Parameter) or hasattr(tensor, "to_local")):
+        return False
+    try:
+        own = local(tensor.detach())
+        return (own.layout == torch.strided and own.is_floating_point() and not (own.is_meta or own.is_nested)
+                and own.untyped_storage().size() > 0)
+    except RuntimeError:
+        return False
+
+
+def _address(tensor: torch.Tensor) -> int:
+    return int(local(tensor.detach()).data_ptr())
+
+
+def _orders(module: torch.nn.Module) -> Iterator[list[torch.Tensor]]:
+    """Yield the ways in which averages list a module's tensors. The first is that of a state dict, whose own method
+    may be a collective."""
+    for has_all_buffers in (False, True):
+        yield [tensor for part in module.modules()
+               for name, tensor in (*part.named_parameters(recurse=False), *part.named_buffers(recurse=False))
+               if has_all_buffers or name not in part._non_persistent_buffers_set]
+    yield list(module.parameters())
+    yield [parameter for parameter in module.parameters() if parameter.requires_grad]
+
+
+def _holders(aliases: list[torch.Tensor]) -> Iterator[list[Any]]:
+    """Yield the content of each module, list and dict that may hold one of these tensors."""
+    for module in objects.instances(torch.nn.Module):
+        if "_modules" in vars(module) and any(own is alias for own in module.parameters() for alias in aliases):
+            yield next(_orders(module))
+    for holder in objects.referrers(*aliases):
+        if isinstance(holder, (list, tuple, dict)):
+            yield list(holder.values() if isinstance(holder, dict) else holder)
+
+
+class StrayCopies:
+    """The tensors that equal one of `parameters` before joining, and are not `known`. Each rank has its own.
+
+    Attributes:
+        is_lost: Whether a copy has turned out to be state that was not carried over.
+    """
+
+    def __init__(self, model: torch.nn.Module, parameters: list[torch.Tensor], known: list[torch.Tensor]) -> None:
+        self._model, self.is_lost, self._is_under_way = model, False, False
+        self._averages = self._earlier_averages = 0
+        self._copies: list[weakref.ref[torch.Tensor]] = []  # Those that are not known to be averages.
+        first = next((one for one in parameters if _is_readable(one) and len(_sample(one).unique()) > 2), None)
+        if first is None:
+            return
+        self._first, self._initial = first, _sample(first)
+        addresses = {_address(tensor) for tensor in (*parameters, *known) if isinstance(tensor, torch.Tensor) and _is_readable(tensor)}
+        self._copies = [weakref.ref(one) for one in objects.instances(torch.Tensor)
+                        if hasattr(one, "to_local") == hasattr(first, "to_local") and _is_readable(one)
+                        and one.shape == first.shape and _address(one) not in addresses
+                        and _sample(one).equal(self._initial)]
+
+    def capture(self, _is_late: bool) -> int:
+        return max(self._averages, self._earlier_averages)
+
+    def restore(self, captured: Any) -> bool:
+        self._earlier_averages = int(captured or 0)
+        return True
+
+    def begin(self, is_under_way: bool) -> None:
+        """Call once the model has the job's weights. The script may save its average without taking another step."""
+        self._is_under_way = is_under_way
+        if len(copies := self._living()) == self._earlier_averages:
+            for aliases in copies:
+                self._adopt(aliases, share=0.0)
+
+    def check(self) -> None:
+        """Look for copies that have changed. This waits for the device if there are any copies.
+
+        Raises:
+            Refused: If an average has started over, and its other tensors cannot be found."""
+        for aliases in self._living():
+            if not (moved := _sample(aliases[0]) - self._initial).any():
+                continue
+            self.is_lost = self._is_under_way
+            trained = _sample(self._first) - self._initial
+            if moved @ trained > _COSINE_MIN * moved.norm() * trained.norm():
+                self._adopt(aliases, share=float(moved.norm() / trained.norm()))
+
+    def _living(self) -> list[list[torch.Tensor]]:
+        """Return each copy as the tensors that share its memory, such as a parameter and its entry in a state dict."""
+        found: dict[int, list[torch.Tensor]] = {}
+        for reference in self._copies:
+            if (copy := reference()) is not None and _is_readable(copy):
+                found.setdefault(_address(copy), []).append(copy)
+        return list(found.values())
+
+    def _adopt(self, aliases: list[torch.Tensor], share: float) -> None:
+        """This copy is part of an average, which has come `share` of the way to the weights."""
+        self._copies = [reference for reference in self._copies if id(reference()) not in map(id, aliases)]
+        self._averages += 1
+        self.is_lost = self._is_under_way
+        if not self._is_under_way or share > _COSINE_MIN:
+            return
+        if not (pairs := self._pairs(aliases)):
+            raise Refused("the script keeps a moving average of the weights, which has started over from untrained "
+                          "ones in this learner: pass it to diloco.Learner or the callback as state={'ema': ema}")
+        for average, own in pairs:
+            local(average.detach()).copy_(local(own.detach()))
+        announce("a moving average of the weights continues from the job's weights: pass it as state= to keep it whole")
+
+    def _pairs(self, aliases: list[torch.Tensor]) -> _Pairs:
+        """Match what holds the copy with the largest part of the model that has the same shapes."""
+        def shapes(tensors: Iterable[Any]) -> list[Any]:
+            return [tensor.shape if isinstance(tensor, torch.Tensor) else None for tensor in tensors]
+
+        orders = [order for module in self._model.modules() if any(own is self._first for own in module.parameters())
+                  for order in _orders(module)]
+        matches = [list(zip(held, order)) for held in _holders(aliases) for order in orders
+                   if len(held) == len(order) > 1 and shapes(held) == shapes(order)]
+        return max((pairs for pairs in matches if any(id(one) in map(id, aliases) and own is self._first
+                                                      for one, own in pairs)), key=len, default=[])
