@@ -163,29 +163,26 @@ def test_a_rank_that_draws_no_batches_decides_as_rank_0_does(_build):
 
 
 def test_a_steady_job_is_exact_although_reports_are_late(_build):
-    """The budget is up to 0.9 % off, and the others are a few steps ahead or behind. A last loop that lacks more than
-    two steps ends with the job."""
+    """The budget is up to 0.9 % off, and the others are a few steps ahead or behind."""
     for seed, reads in itertools.product(range(60), ("before", "inside")):
         draw = random.Random(seed)
         share, count, learners = draw.choice([100, 700]), draw.choice([1, 3, 5]), draw.randint(1, 8)
         budget, steps = round(count * share * learners * 10 * draw.uniform(0.991, 1.009)), 0
         lead, first_report = draw.randint(-1, 1), draw.randrange(share // 3)
         epochs = Epochs(count, budget, 0, None, length := EpochLength(share * learners, learners, count, False))
-        has_ended, undone = False, 0
+        has_ended = False
         for number in range(count):
             told, is_last = reads == "before" and length.read(epochs.loop), False
             for drawn, _ in enumerate(epochs.batches(functools.partial(range, share * learners)), 1):
                 check(not is_last, f"seed {seed}, {reads}: epoch {number} goes on after its last batch")
                 is_last, steps = drawn == (told or length.read(epochs.loop)), steps + 1
                 tokens = 10 * (steps + (learners - 1) * (steps + lead) * (steps > first_report))
-                ends, undone = not has_ended and tokens >= budget, undone + has_ended
+                ends = not has_ended and tokens >= budget
                 epochs.step(tokens, ends, 10 * (not has_ended), may_finish=ends)
                 if not (has_ended or ends) and epochs.has_last_batch:
                     epochs.step(tokens, ends := True)
                 has_ended |= ends
-            is_cut = has_ended and number == count - 1 and undone == 0 and drawn < share - 2
-            check((is_last or is_cut) and epochs.number == number and undone <= 2,
-                  f"seed {seed}, {reads}: epoch {number} had {drawn} batches, {undone} of them undone")
+            check(is_last and epochs.number == number, f"seed {seed}, {reads}: epoch {number} had {drawn} batches")
             epochs.advance()
         check(has_ended and abs(10 * steps * learners / budget - 1) <= 0.01, f"seed {seed}, {reads}: {steps} steps")
 
@@ -259,6 +256,22 @@ def test_a_learner_waits_once_for_others_that_have_stalled(build):
         check((found := job.train(script))[0] == [300] and found[1] >= 303, f"{found}")
 
 
+def test_a_faster_learner_waits_in_its_last_step(_build):
+    """Its loop may accumulate batches with a rest, and draw some ahead. The others have done a half or a tenth."""
+    for accumulate, ahead, (learners, pace) in itertools.product((1, 3, 4), (0, 1, 2, 5), ((2, 1.5), (8, 1.7))):
+        epochs = Epochs(1, 100 * learners, 0, None, length := EpochLength(100 * learners, learners, 1, False))
+        length.read(epochs.loop)
+        batches, waits = epochs.batches(lambda: range(10**6)), []
+        queue, count = list(itertools.islice(batches, ahead)), 0
+        while queue := [*queue, *itertools.islice(batches, 1)]:
+            queue, count = queue[1:], count + 1
+            if count % accumulate == 0:
+                epochs.step(pace * count, False, accumulate)
+                waits.append(epochs.has_last_batch)
+        check(count == 100 and waits == [False] * (100 // accumulate - 1) + [True],
+              f"{accumulate} batches a step, {ahead} ahead, {learners} learners: {count} batches, {waits}")
+
+
 def test_a_second_loop_in_an_epoch_that_is_over_makes_one_pass(_build):
     """As for a GAN's other half, over a stream without a length."""
     epochs, tokens, loops = Epochs(3, 300, 0, None), 0, []
@@ -327,15 +340,12 @@ def epochs_and_warnings(pace, is_fixed=False, reads=False, limit=math.inf):
 
 
 def test_a_learner_runs_ahead_or_says_why_an_epoch_comes_again(_build):
-    """It waits for the other learner only within the last 1 % of the budget."""
-    for options in ({"is_fixed": True, "pace": lambda _: 2.48}, {"limit": 149, "pace": lambda _: 2},
-                    {"reads": True, "pace": lambda tokens: 2 if tokens < 200 else 1.96}):
+    for options in ({"is_fixed": True, "pace": lambda _: 2.1}, {"limit": 140, "pace": lambda _: 2},
+                    {"limit": 150, "pace": lambda _: 1.3},
+                    {"reads": True, "pace": lambda tokens: 2 if tokens < 200 else 1.2}):
         check((found := epochs_and_warnings(**options)) == ([0, 1, 2], set()), f"{options}: {found}")
-    check((found := epochs_and_warnings(lambda _: 2.1, is_fixed=True))[0] == [0, 1, 2, 2], f"{found}")
     for cause, options in (("before learner.epochs", {"is_fixed": True, "pace": lambda _: 1.9}),
-                           ("step limit", {"limit": 140, "pace": lambda _: 2}),
-                           ("the last loop", {"reads": True, "pace": lambda tokens: 2 if tokens < 200 else 1.2}),
-                           ("step limit", {"limit": 150, "pace": lambda _: 1.3}),
+                           ("step limit", {"limit": 140, "pace": lambda _: 1.3}),
                            ("the last loop", {"reads": True, "pace": lambda tokens: 2 if tokens < 220 else 1})):
         numbers, causes = epochs_and_warnings(**options)
         check(len(numbers) > 3 and len(causes) == 1 and cause in causes.pop(), f"{cause}: {numbers}, {causes}")
@@ -347,5 +357,5 @@ if __name__ == "__main__":
           test_a_steady_job_is_exact_although_reports_are_late, test_a_slow_start_does_not_shorten_the_last_length,
           test_a_job_ends_at_the_last_batch_on_either_side_of_its_budget,
           test_a_job_that_ends_early_ends_the_loop_at_once, test_a_learner_waits_once_for_others_that_have_stalled,
-          test_a_second_loop_in_an_epoch_that_is_over_makes_one_pass,
+          test_a_faster_learner_waits_in_its_last_step, test_a_second_loop_in_an_epoch_that_is_over_makes_one_pass,
           test_a_length_that_is_only_displayed_is_not_read, test_a_learner_runs_ahead_or_says_why_an_epoch_comes_again])

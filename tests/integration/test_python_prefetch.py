@@ -97,7 +97,7 @@ def test_a_loader_keeps_a_prefetch_that_is_small_beside_its_data(build):
         with diloco.Learner(torch.nn.Linear(2, 2), data=loader):
             return loader.prefetch_factor
 
-    for *options, expected in ((10**7, 2, 256, 256), (10**7, 8, 256, 64), (40_000, 2, 256, 100), (100, 8, 256, 4),
+    for *options, expected in ((10**7, 2, 256, 256), (10**7, 8, 256, 64), (4000, 2, 256, 100), (100, 8, 256, 4),
                                (100, 8, 3, 3)):
         with Job(build, learners=1) as job:
             script = functools.partial(factor_in_job, *options)

@@ -8,6 +8,7 @@ import os
 import re
 import threading
 import time
+from unittest import mock
 
 from lib.ensemble import check, main
 from lib.torch_jobs import Job, diloco, torch
@@ -15,6 +16,7 @@ from lib.torch_jobs import Job, diloco, torch
 # isort: split
 import datasets
 from diloco._core import rereading
+from diloco._data import stream_parts
 from lib.drawn_loop import Shards
 from torch.utils.data import DataLoader
 
@@ -42,8 +44,8 @@ def shuffled(stream):
     return stream.shuffle(seed=0, buffer_size=50).map(tokenize)
 
 
-def mix():
-    return datasets.interleave_datasets([source(), source(range(SHARDS, 2 * SHARDS))], [0.7, 0.3], seed=0)
+def mix(**options):
+    return datasets.interleave_datasets([source(), source(range(SHARDS, 2 * SHARDS))], [0.7, 0.3], seed=0, **options)
 
 
 class OwnLoader(DataLoader):
@@ -76,9 +78,38 @@ def test_the_remedy_for_a_mix_works(build):
     log, rows, later_log = first_log_and_rows_reread(build, lambda: shuffled(mix()))
     check(f"{PREDICTION} this stream for up to 1.1 hours" in log and rows > 0.9 * LATE_STEPS * BATCH, f"{rows}, {log}")
     check("rereading the stream up to" in later_log and "has been rereading" in later_log, later_log)
-    parts = int(re.search(r"diloco\.Stream\(loader, parts=(\d+)\)", log)[1])
-    log, rows, later_log = first_log_and_rows_reread(build, lambda: shuffled(mix()), parts=parts)
+    strategy = re.search(r"stopping_strategy '(\w+)'", log)[1]
+    log, rows, later_log = first_log_and_rows_reread(build, lambda: shuffled(mix(stopping_strategy=strategy)))
     check(PREDICTION not in log + later_log and rows < 2 * ROWS, f"{rows}, {log}")
+
+
+def test_a_mix_of_unequal_files_loses_no_rows_to_parts(build):
+    def rows(files):
+        return ({"id": first + row} for first, count in files for row in range(count))
+
+    def script(kind, parts):
+        sources = [datasets.IterableDataset.from_generator(rows, gen_kwargs={"files": [
+            (offset + 100 * number, size) for number, size in enumerate(sizes * 2)]})
+            for offset, sizes in ((0, (4, 16)), (1000, (16, 4)))]
+        loader = kind(datasets.interleave_datasets(sources), 2)
+        with diloco.Learner(torch.nn.Linear(2, 2), data=diloco.Stream(loader, parts=parts)) as learner:
+            return sorted(item for batch in loader if learner.step(2) for item in batch["id"].tolist())
+
+    for kind, parts in itertools.product((DataLoader, OwnLoader), (None, 4)):
+        with Job(build, learners=1) as job:
+            alone, found = (run(functools.partial(script, kind, parts)) for run in (job.call, job.train))
+            check(found == alone and len(alone) >= 78, f"{kind.__name__}, parts={parts}: {len(found)} of {len(alone)}")
+
+
+def test_a_mix_keeps_the_parts_that_its_job_began_with(build):
+    def script(kind, is_split):
+        with mock.patch.object(stream_parts._HuggingFace, "is_mixed", lambda _: not is_split):
+            return learn(lambda: kind(mix(), BATCH), 20, None, parts=4)
+
+    for kind in (DataLoader, OwnLoader):
+        with Job(build, learners=1, interval=4) as job:
+            first, later = (job.train(functools.partial(script, kind, one), f"l{one}")[1] for one in (True, False))
+            check(not set(first) & set(later), f"{kind.__name__}: {first}, {later}")
 
 
 def test_the_remedies_for_a_held_out_set_work(build):
@@ -177,6 +208,7 @@ def test_shards_get_the_epoch_only_if_they_require_it(build):
 
 
 if __name__ == "__main__":
-    main([test_the_remedy_for_a_mix_works, test_the_remedies_for_a_held_out_set_work,
+    main([test_the_remedy_for_a_mix_works, test_a_mix_of_unequal_files_loses_no_rows_to_parts,
+          test_a_mix_keeps_the_parts_that_its_job_began_with, test_the_remedies_for_a_held_out_set_work,
           test_only_a_stream_that_resumes_slowly_is_warned_of, test_rereading_is_no_hang_unless_it_stands_still,
           test_shards_get_the_epoch_only_if_they_require_it])

@@ -308,7 +308,6 @@ class Idiom(NamedTuple):
     disturbances: tuple = DISTURBANCES
     ranks: int = 1  # In each learner.
     may_be_refused: bool = False  # Its rate decays by a count that is not the job's.
-    may_repeat: bool = False  # It reads the length before its loop, so a disturbed job may repeat its last epoch.
 
 
 PLAIN = {loop.__name__: Idiom(plain(loop), clean) for loop, clean in (
@@ -516,8 +515,6 @@ def check_row(build, name, idiom, disturbances=None):
         if stopped and (early := differences_at_stop(stopped[0], under_ddp(build, idiom, is_interrupted=True))):
             is_excused = disturbance not in idiom.clean and warnings and "files" not in early[-1]
             failures += [f"{name}, {disturbance}: {early}"] * (not is_excused)
-        if idiom.may_repeat and disturbance not in STEADY:
-            warnings = [one for one in warnings if "an epoch comes again, because the last loop had" not in one]
         faults = differences(found, expected, disturbance)
         right = [one for one in RELEASES if faults and agrees_under(one, build, idiom, disturbance, expected)]
         cell = f"{name}, {disturbance}: " + "; ".join([*(f"right in {one}" for one in right), *(faults or ["agrees"]),

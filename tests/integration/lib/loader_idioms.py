@@ -176,9 +176,6 @@ LOADERS = {body.__name__: Idiom(plain(functools.partial(in_each_epoch, body)), D
     accuracy_over_the_dataset, array_by_batch_index, mean_after_training, progress_bar, log_at_each_fifth,
     next_in_a_range, iterator_for_all_epochs, look_at_the_first_batch, zip_with_a_cycle, prefetcher,
     slice_of_the_length)}
-LOADERS |= {body.__name__: LOADERS[body.__name__]._replace(may_repeat=True) for body in (
-    array_by_batch_index, next_in_a_range, iterator_for_all_epochs, look_at_the_first_batch, prefetcher,
-    slice_of_the_length)}
 LOADERS["evaluation_that_reads_the_length_first"] = Idiom(LOADERS["evaluation_that_reads_the_length_first"].run,
                                                           conflict="mean_after_training")
 LOADERS["ramp_beside_a_scheduler"] = Idiom(plain(ramp_beside_a_scheduler), DISTURBANCES)

@@ -27,7 +27,7 @@ _VARIABLE_ADVICE = ("If batches vary in size, let every rank build all of them f
 _UNREAD_STEPS_MAX = 16  # Steps after the loop over the loader was left.
 # What a loader has read ahead cannot go to another learner, so at the end of a pass the others may wait for it. It is
 # limited to this share of a learner's part of the pass, and to what the leases of one learner can hold.
-_AHEAD_SHARE_MAX, _AHEAD_STEPS_MAX, _PREFETCH_FACTOR_MIN = 0.02, 512, 4
+_AHEAD_SHARE_MAX, _AHEAD_STEPS_MAX, _PREFETCH_FACTOR_MIN = 0.2, 512, 4
 _CUSTOM_MARGIN = 4  # A custom batch sampler's later batches may hold more items than its first.
 _FILL_STEPS = 8  # Several ranks take positions for so many steps at a time, since that takes a collective.
 

@@ -36,6 +36,7 @@ class Loop:
     is_open: bool = True
     is_promised: bool = False
     is_final: bool = False  # The job has ended, or the learner must leave.
+    steps: int = 0
 
 
 class EpochLength:
@@ -49,7 +50,8 @@ class EpochLength:
     Attributes:
         holds: Whether the job keeps to the plan.
         slack: The share of an epoch by which it may stray.
-        reads_ahead: Whether the training loop draws a batch before it trains on the previous one.
+        ahead: The batches that the training loop draws before it trains on them.
+        step_batches: The batches of its whole steps.
         is_read: Whether the script has read the length in this epoch.
         is_passing: Whether the latest loop takes no steps.
     """
@@ -58,7 +60,7 @@ class EpochLength:
         self.whole, self.is_fixed, self.passes = whole, is_fixed, passes
         self.learners, self._count, self.slack = learners, count, min(SLACK_OF_EPOCH, SLACK_OF_JOB * count)
         self.planned = self._value = self._share = max(math.ceil(passes * whole / learners - 1e-6), 1)
-        self._planned_share, self._first_step, self.reads_ahead = self._share, 0, False
+        self._planned_share, self._first_step, self.ahead, self.step_batches = self._share, 0, 0, 1
         self._equal_share, self._epochs_begun = self._share, 0
         self._start = self._own = 0.0
         self._trained, self._step_batches = 0, 1
@@ -131,7 +133,8 @@ class EpochLength:
     def step(self, drawn: int, position: float, own: float) -> None:
         """Note a step of the training loop. `own` is the share of an epoch that it has trained."""
         if 0 < self._trained == self._first_step < drawn:
-            self.reads_ahead = drawn - self._trained < self._first_step
+            self.step_batches = drawn - self._trained
+            self.ahead = max(self._first_step - self.step_batches, 0)
         self._first_step = self._first_step if self._trained else drawn
         self._step_batches, self._trained, self._own = max(drawn - self._trained, 1), drawn, self._own + own
         self.is_passing, self._read_between = False, 0
@@ -165,7 +168,7 @@ class EpochLength:
     @property
     def rest_max(self) -> float:
         """The most batches that a loop gets after the job's end."""
-        return SLACK_STEPS * self._step_batches
+        return max(SLACK_OF_JOB * self._count * self._share, SLACK_STEPS * self._step_batches)
 
     @property
     def is_padded(self) -> bool:

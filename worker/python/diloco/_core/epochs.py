@@ -69,6 +69,8 @@ class Epochs:
         self._locate(tokens, own_tokens)
         self._find_loop()
         is_due, loop, length = self.is_behind, self.loop, self.length
+        if loop is not None:
+            loop.steps += 1
         if self.is_over and not has_ended:
             return
         if length is not None and loop is not None:
@@ -210,14 +212,25 @@ class Epochs:
 
     @property
     def has_last_batch(self) -> bool:
-        """Whether the step that has just ended has trained on the batch that the script takes for its last."""
-        return (self.may_wait and self.loop is not None and self.loop.drawn == self._last_batch
-                and self.length is not None and not self.length.reads_ahead)
+        """Whether the step that has just ended is the script's last, so that this learner should wait in it. The script
+        then saves the job's final weights after its loop."""
+        loop, length = self.loop, self.length
+        if not self.may_wait or loop is None or length is None:
+            return False
+        trained = min(max(loop.drawn - length.ahead, loop.steps * length.step_batches), loop.drawn)
+        # A rest of less than a step may get no step of its own. It only matters near the job's end.
+        return 0 <= self._last_batch - trained < (length.step_batches if self._is_early else 1)
+
+    @property
+    def _is_early(self) -> bool:
+        """Whether more than a trifle of the budget is left."""
+        return self._tokens < (1 - SLACK_OF_JOB) * self._budget
 
     @property
     def may_wait(self) -> bool:
         """Whether a learner whose loop has ended should wait for the job's end rather than repeat the last epoch."""
-        return self.is_last and self._tokens >= (1 - SLACK_OF_JOB) * self._budget and not self._has_repeated
+        has_done_its_share = self._even_tokens >= (1 - SLACK_OF_JOB) * self._budget and self.length is not None
+        return self.is_last and (self.position >= 1 - AHEAD_MAX or has_done_its_share) and not self._has_repeated
 
     @property
     def is_finishing(self) -> bool:

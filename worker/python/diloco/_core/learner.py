@@ -187,6 +187,10 @@ class BaseLearner(BaseMember):
         leave only a trifle of the budget. If they leave more, return to training."""
         if self._waited_at == self._steps:
             return
+        if self._waited_at < 0 and self.ranks.is_leader and self.info.sharing_learners > 1 and (
+                self._progress.tokens < (1 - SLACK_OF_JOB) * self.info.token_budget):
+            library.announce("this learner has had its last batch, and waits for the others to train the rest of the "
+                             "budget. A loop that counts steps and uses learner.progress never waits")
         self._has_waited, self._waited_at = True, self._steps
         with self.paused():
             job = self._watch_job()

@@ -48,7 +48,7 @@ class Stream(BaseStream):
         accumulate: Batches per optimizer step. It sizes leases; the actual number is measured.
         parts: The most groups to split the shards into. Shuffle buffers only mix within a group. By default each
             group has one shard per worker of the job's first learner. An `interleave_datasets` that stops or repeats
-            is split only if this is given, and each group then ends as the whole mix would.
+            is never split, since that would lose or repeat rows.
         seed: Seeds the order of the groups and the stream's random numbers. The same on every learner.
         bookmarks: A folder for this run that outlives the learners, for states that the job does not store. By
             default it is in the folder of `diloco run`, or else in DILOCO_STATE_DIR.
@@ -67,12 +67,13 @@ class Stream(BaseStream):
         if accumulate < 1 or (parts is not None and parts < 1):
             raise ValueError(f"accumulate={accumulate}, parts={parts}: both must be at least 1")
         super().__init__(loaders.unwrap(loader), bookmarks)
-        self._parts_max, self._seed = parts, seed
+        self._parts_max, self._seed = parts or sys.maxsize, seed
         dispatched = loaders.dispatched_batches(loader)
         self.only_leader_reads = dispatched > 0
         self.lease_step = self._step_batches = accumulate * max(dispatched, 1)
         self._survey: Survey | None = None
         self._batcher: Batcher | None = None  # None if positions are batches.
+        self._mix_parts = 1  # More only in a job that began so, since positions must keep their meaning.
         self.advice = ""  # For a learner that the job refuses.
         with loaders.adapting(loader):
             self._parts = Parts(clone(self._loader))
@@ -114,6 +115,9 @@ class Stream(BaseStream):
                     self._count_blocks(self._survey, layout)
             elif self._batcher is not None and differences.get("num_workers", "").isdigit():
                 self._count_batches("the job began that way. Raise training.data.revision to restart the stream")
+        elif self._reads and self._parts.source.is_mixed() and re.fullmatch(r"[1-9]\d*", differences.get("parts", "")):
+            self._mix_parts = int(differences["parts"])
+            self._count_batches(self._reason)
         return bool(self._all_ranks.gather_objects(self._reads and self.identity() != before)[0])
 
     def begin(self, leases: Leases) -> None:
@@ -144,7 +148,8 @@ class Stream(BaseStream):
         ranks, self._survey, self._batcher, self.lease_step = self._ranks, None, None, self._step_batches
         self.advice = f". All learners of this stream need the same batch size, workers and ranks, because {reason}"
         self._parts.ranks = ranks.size if ranks else 1
-        self._count = self._least(min(self._parts_max or sys.maxsize, self._parts.most()))
+        parts_max = self._mix_parts if self._parts.source.is_mixed() else self._parts_max
+        self._reason, self._count = reason, self._least(min(parts_max, self._parts.most()))
         # Ranks that the script seeded alike, as in tensor parallelism, keep drawing the same random numbers.
         seeds = ranks.gather_objects(torch.initial_seed()) if ranks else [torch.initial_seed()]
         rank_seed = chance.mixed(self._seed, seeds.index(torch.initial_seed()))

@@ -134,8 +134,8 @@ class _HuggingFace(Source):
             return ("hold out whole files or use filter(), since a stream with skip(), take() or repeat() cannot be "
                     "split into parts")
         if self.is_mixed() and parts == 1 < self.shards():
-            return (f"split the mix into parts, with data=diloco.Stream(loader, parts={self.shards()}) or "
-                    f"TrainerCallback(stream=dict(parts={self.shards()}))")
+            return ("mix the files beforehand, or give interleave_datasets the stopping_strategy "
+                    "'all_exhausted_without_replacement', with which the stream can be split into parts")
         return "write more and smaller shards, or shuffle the files beforehand and leave out shuffle()"
 
     def part(self, count: int, index: int, epoch: int) -> Any:

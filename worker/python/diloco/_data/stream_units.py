@@ -5,7 +5,6 @@ WebDataset and Accelerate are known, and taken out. Any other split shows in the
 """
 from __future__ import annotations
 
-import sys
 from typing import Any, NamedTuple
 
 from .._core.stream import warn_of_varying_start
@@ -22,12 +21,12 @@ class Survey(NamedTuple):
     shares: Shares
     content: str | None
 
-    def layout(self, parts_max: int | None) -> Layout:
+    def layout(self, parts_max: int) -> Layout:
         """Return the layout in which each worker of each rank reads one lane, and makes its own batches. A mix of
-        sources ends earlier in parts than as a whole, so it is split only if the script sets `parts_max`."""
+        sources stays whole, since each part would end with its shortest source and lose the rest of the others."""
         readers = max(self.items.workers, 1) * (1 if self.items.parts.source.is_whole() else self.shares.size)
         lanes = min(readers, self.items.shards)
-        parts_max = parts_max or (1 if self.items.parts.source.is_mixed() else sys.maxsize)
+        parts_max = 1 if self.items.parts.source.is_mixed() else parts_max
         return Layout(min(parts_max, self.items.parts_max(lanes)), lanes, self.items.batch_size)
 
 
