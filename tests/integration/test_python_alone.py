@@ -59,7 +59,7 @@ def test_a_stop_ends_the_script_before_it_saves(build):
             (saved := job.folder / "model.pt").write_text("earlier")
             job.fork_learner("one", 0, functools.partial(saving_script, 5 if cause == "notice" else None), ranks)
             if cause == "stop":
-                job.until(lambda: job.learner(0)["pushesMerged"] > 1, "merged pushes")
+                job.until(lambda job=job: job.learner(0)["pushesMerged"] > 1, "merged pushes")
                 job.stop_job()
             for rank in range(ranks):
                 job.wait_exit(f"one.{rank}", 60)

@@ -32,6 +32,6 @@ def check_optimizers(optimizers: list[Any], tensors: list[Exchanged]) -> None:
                     "trains. Create it after sharding the model, or pass its float32 copies as masters={name: tensor}")
     if foreign:
         raise Refused(f"the optimizer trains {len(foreign)} tensors outside the model (the first has shape "
-                      f"{tuple(foreign[0].shape)}), which would be neither exchanged nor exported: pass their module to "
-                      "diloco.Learner or the callback as extra={'loss': loss}. Weights that each learner should keep "
-                      "for itself need an optimizer of their own, which you do not pass")
+                      f"{tuple(foreign[0].shape)}), which would be neither exchanged nor exported: pass their module "
+                      "to diloco.Learner or the callback as extra={'loss': loss}. Weights that each learner should "
+                      "keep for itself need an optimizer of their own, which you do not pass")

@@ -110,9 +110,11 @@ def _set_option(group: dict[str, Any], key: str, encoded: Any) -> None:
     """A tensor that fits is updated in place, since a captured CUDA graph or the script may hold it."""
     device = next((tensor.device for tensor in group["params"]), torch.device("cpu"))
     own, value = group.get(key), typed_values.decode(encoded, device)
-    is_alike = (isinstance(own, torch.Tensor) and isinstance(value, torch.Tensor)
-                and (own.shape, own.dtype) == (value.shape, value.dtype))
-    group[key] = own.copy_(value) if is_alike else value
+    if (isinstance(own, torch.Tensor) and isinstance(value, torch.Tensor)
+            and (own.shape, own.dtype) == (value.shape, value.dtype)):
+        own.copy_(value)
+    else:
+        group[key] = value
 
 
 class OptimizerState:

@@ -1,7 +1,7 @@
 """Keeps learning-rate schedulers in step with the job's tokens.
 
-A scheduler counts one learner's steps or epochs, which says little about the job once learners come, go or shrink. So it
-is stepped ahead or held back, to reach its *length* when the budget ends:
+A scheduler counts one learner's steps or epochs, which says little about the job once learners come, go or shrink. So
+it is stepped ahead or held back, to reach its *length* when the budget ends:
 
     a length that is declared, or shows in its function    That one.
     milestones that a learner alone would not reach        The steps of all learners together, as in the script alone.
@@ -131,7 +131,7 @@ def _milestones_of(scheduler: Any, limit: int) -> list[int]:
 def is_for_all_learners(scheduler: Any, own: float, total: float) -> bool:
     """Return whether a scheduler's end or milestones lie beyond a learner's `own` steps, and within the `total` of all.
 
-    So they do if the script has kept its batch and its budget. If it has divided the batch, it reaches them by itself."""
+    So they do if the script has kept its batch and its budget. With a divided batch, each learner reaches them."""
     if length := _length_of(scheduler):
         return own * MISMATCH_MAX < length <= total * MISMATCH_MAX
     drops = _milestones_of(scheduler, round(2 * total)) if total > own else []

@@ -1,8 +1,8 @@
 """Finds a moving average of the weights that the script has not passed as `state=`, and keeps it from starting over.
 
-In a process that joins a job under way, such an average holds the script's initial weights. So it is reset to the job's.
-A frozen reference model looks the same at first, so a copy counts as an average only once it has moved towards the
-weights, here or in an earlier learner."""
+In a process that joins a job under way, such an average holds the script's initial weights. So it is reset to the
+job's. A frozen reference model looks the same at first, so a copy counts as an average only once it has moved towards
+the weights, here or in an earlier learner."""
 from __future__ import annotations
 
 import weakref
@@ -12,6 +12,7 @@ from typing import Any
 import torch
 
 from .._core.library import Refused, announce
+from .._libraries import pytorch
 from .._optim import objects
 from ..shards import local
 
@@ -47,7 +48,7 @@ def _orders(module: torch.nn.Module) -> Iterator[list[torch.Tensor]]:
     for has_all_buffers in (False, True):
         yield [tensor for part in module.modules()
                for name, tensor in (*part.named_parameters(recurse=False), *part.named_buffers(recurse=False))
-               if has_all_buffers or name not in part._non_persistent_buffers_set]
+               if has_all_buffers or pytorch.own_buffers(part).get(name, True)]
     yield list(module.parameters())
     yield [parameter for parameter in module.parameters() if parameter.requires_grad]
 
@@ -77,7 +78,8 @@ class StrayCopies:
         if first is None:
             return
         self._first, self._initial = first, _sample(first)
-        addresses = {_address(tensor) for tensor in (*parameters, *known) if isinstance(tensor, torch.Tensor) and _is_readable(tensor)}
+        addresses = {_address(tensor) for tensor in (*parameters, *known)
+                     if isinstance(tensor, torch.Tensor) and _is_readable(tensor)}
         self._copies = [weakref.ref(one) for one in objects.instances(torch.Tensor)
                         if hasattr(one, "to_local") == hasattr(first, "to_local") and _is_readable(one)
                         and one.shape == first.shape and _address(one) not in addresses

@@ -60,8 +60,8 @@ class Driver:
                 self.learner: Any = Learner(model, **options)
         except Refused as refusal:
             if refusal.reason == "data":
-                raise Refused(f"{refusal}. If the learners have different data on purpose, pass share_data=False to the "
-                              "callback", refusal.words) from None
+                raise Refused(f"{refusal}. If the learners have different data on purpose, pass share_data=False to "
+                              "the callback", refusal.words) from None
             if not frozen or refusal.reason != "tensors":
                 raise
             self.learner = Learner(model, **options)  # The job began without them.
