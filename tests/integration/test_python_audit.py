@@ -59,7 +59,8 @@ def test_faults_are_warned_of(build):
     later_steps = itertools.count()
 
     def rate_at(learner):
-        # Like a counter, this hides its origin. Unlike `info.tokens_all`, it does not lag behind with a slow syncer.
+        # This passes for a rate from learner.steps. Unlike `info.tokens_all`, it does not lag with a slow syncer.
+        check(learner.steps >= 0, "the steps")
         progress = min(learner._progress.tokens / learner.info.token_budget, 1)
         return 0 if progress > 0.2 and next(later_steps) < ZERO_STEPS else (1 + math.cos(math.pi * progress / 2)) / 2
 

@@ -126,7 +126,7 @@ def run(make, progresses, steps=LENGTH, is_steady=False, steps_late=False, learn
         judge.raise_if_refused()
     except diloco.Refused as refusal:
         return rates, [f"refused: {refusal}"]
-    return rates, [record.getMessage() for record in heard.buffer]
+    return rates, [text for record in heard.buffer if "scheduler follows the job" not in (text := record.getMessage())]
 
 
 def even(steps):

@@ -51,6 +51,7 @@ warns("use a second loader", budget=BUDGET // 2)(row("evaluation_that_reads_the_
 warns("has ended with its epoch", budget=BUDGET // 8)(row("array_by_batch_index"))
 warns("an epoch comes again", budget=BUDGET * 5 // 8)(row("step_limit"))
 warns("script's count of batches", budget=BUDGET // 2)(row("table_from_an_earlier_length"))
+warns("epochs are not the job's", budget=BUDGET, learners=2)(row("own_epoch_loop"))
 warns("counts this learner's epochs", budget=BUDGET, learners=2)(row("geometric_decay_in_an_own_loop"))
 warns("schedule_steps=")(lambda: rate_judge.RateJudge(False).hidden_schedule(2))
 warns("miscounts its budget")(lambda: checks.check_total(mock.Mock(size=2, gather_numbers=lambda _: [4, 8]), 4, 0))

@@ -9,7 +9,7 @@ import math
 from typing import Any
 
 from .epochs import Epochs
-from .library import Refused, announce, log
+from .library import Refused, announce, log, warn_once
 
 FALLS_MIN = 6  # Steps in a row. A scheduler is known to count steps after fewer.
 SHIFT_MAX = 0.04  # The share of the job by which a loop's position may be off.
@@ -101,6 +101,10 @@ class RateJudge:
 
     def scheduler(self, pace: Any, job: Any) -> None:
         """Judge a scheduler that the job cannot move, by its Pace and the JobPace of _state/pace.py."""
+        if pace.has_other_epochs:  # The rate is right, so the audit does not hear of this.
+            warn_once("the script's epochs are not the job's. Its scheduler follows the job, but nothing else that "
+                      "depends on the epoch does, such as a warm-up or a file's name: loop with `for epoch in "
+                      "learner.epochs(n)`")
         if self.has_warned or pace.follows or not pace.job_steps:
             return
         name = type(pace.scheduler).__name__

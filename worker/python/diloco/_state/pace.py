@@ -182,6 +182,7 @@ class Pace:
         job_steps: The job's length in scheduler steps, once it is measured.
         planned: The same, when the job began.
         misses_end: Whether it is made for the steps of all learners, and cannot be moved.
+        has_other_epochs: Whether it follows the job because the script's own epochs are not the job's.
         is_unclear: Whether it counts epochs, and may be made for those of one learner or of all.
     """
 
@@ -190,7 +191,7 @@ class Pace:
         self.follows = self._fits = self._followed = False
         self.start, self.is_alone = 0, is_alone
         self._may_measure = self._may_estimate = is_alone and not self.length
-        self.misses_end = self.is_unclear = self._has_planned_epochs = False
+        self.misses_end = self.is_unclear = self.has_other_epochs = self._has_planned_epochs = False
         self._lowest: int | None = None  # Set for a scheduler that is held back, but never stepped back.
         self.job_steps = self.planned = 0.0
         self._first = self._last = _Snapshot(scheduler)
@@ -218,7 +219,7 @@ class Pace:
             self.move = move
             if self._has_planned_epochs:  # The script has only skipped some steps, as after an overflow.
                 self.length, self.planned = self.length * (not self._may_estimate), 0.0
-                self.follows = self.is_unclear = self.misses_end = False
+                self.follows = self.is_unclear = self.misses_end = self.has_other_epochs = False
         if move > 0:
             self.epoch_move, self._moved_at = move / (self._steps - max(self._moved_at, 0)), self._steps
         self._has_moved = move > 0
@@ -256,6 +257,7 @@ class Pace:
             drift = abs(self.position - self.position_at(job.progress, self.length))
             if self._is_off(own) or drift > max(DRIFT * self.length, 0.5):
                 self.follows, self._lowest = True, self.position
+        self.has_other_epochs = self.follows and self._is_off(own)
         self.is_unclear = (is_first and job.learners > 1 and not self.length and self.decays_within(own)
                            and not _milestones_of(self.scheduler, round(2 * own)))
 
