@@ -258,6 +258,26 @@ def test_the_watchdog_ends_a_hung_learner(build):
         check("in hangs" in job.log("learner.0"), "no stack")
 
 
+def saves_after_its_loop():
+    learner = diloco.jax.Learner({"w": jnp.ones(4)})
+    params = learner.initial()[0]
+    for _ in learner.range(10):
+        params = learner.step({"w": 0.99 * params["w"]}, tokens=1)[0]
+        time.sleep(0.01)
+    pathlib.Path("model").touch()
+
+
+def test_a_stop_ends_the_script_before_it_saves(build):
+    for cause in ("stop", "notice"):
+        with Job(build, learners=1, interval=4, warmup={"steps": 0}) as job:
+            job.ends_scripts = True
+            job.start_jax("learner", 0, saves_after_its_loop)
+            job.until(lambda job=job: job.learner(0)["pushesMerged"] > 0, "a merged push", 300)
+            job.stop_job() if cause == "stop" else job.signal("learner.0", signal.SIGTERM)
+            job.wait_exit("learner.0", 120)
+            check(not (job.folder / "model").exists(), f"{cause}: the script has saved")
+
+
 def alone():
     check("torch" not in sys.modules, "diloco.jax has imported PyTorch")
     params, sampler = {"w": jnp.ones(3, jnp.bfloat16)}, diloco.jax.Sampler(12, 4)
@@ -280,4 +300,5 @@ def test_mistakes_are_refused_and_the_loop_stays_one_step_ahead(build):
 
 if __name__ == "__main__":
     main([test_different_meshes_and_processes_train_one_model, test_restarts_continue_on_another_mesh,
-          test_the_watchdog_ends_a_hung_learner, test_mistakes_are_refused_and_the_loop_stays_one_step_ahead])
+          test_the_watchdog_ends_a_hung_learner, test_mistakes_are_refused_and_the_loop_stays_one_step_ahead,
+          test_a_stop_ends_the_script_before_it_saves])

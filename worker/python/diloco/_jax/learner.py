@@ -194,6 +194,7 @@ class Learner(BaseLearner, JaxMember):
                 self._begin_training(data)
             if self.info.learner or self.info.tokens_all:  # The first learner keeps the script's keys.
                 trees.diverge(params, self.info.learner, self.info.tokens_all)
+            self._exit_if_interrupted()
         except BaseException:
             self.close()
             raise
@@ -257,7 +258,8 @@ class Learner(BaseLearner, JaxMember):
         """Report an optimizer step, and return the trees to continue with.
 
         It waits until the devices have done the step before, so that the loop stays within one step of them.
-        Once `ended` is set and `has_result` is true, the result has the job's final parameters.
+        Once `ended` is set and `has_result` is true, the result has the job's final parameters. After a stop or a
+        preemption, it ends the script by raising diloco.Interrupted.
 
         Args:
             tokens: How many all processes together have trained in this step.
@@ -268,7 +270,7 @@ class Learner(BaseLearner, JaxMember):
         self._initial = None
         if not self.in_job:
             self._steps += 1
-        if not self.in_job or self._exchange.is_closed or not (self.ended is None or self.has_result):
+        if not self.in_job or self._exchange.is_closed or not (self.ended is None or self._has_last_weights):
             return params, opt_state
         self._adopt(params, opt_state)
         if self.ended is not None:
@@ -295,6 +297,7 @@ class Learner(BaseLearner, JaxMember):
         self._advance(tokens, functools.partial(self._step, tokens, number, used))
         if self._is_finishing:
             super().finish()
+        self._exit_if_interrupted()
         self._raise_if_lost()
         self._masks.step(self._steps)
         self._state.follow(self.progress, self.info)
@@ -328,7 +331,7 @@ class Learner(BaseLearner, JaxMember):
             if self._data is not None:
                 self._data.end()
             self._save_state()
-            if self.has_result and any(one.is_buffer for one in self._exchange.tensors):
+            if self._has_last_weights and any(one.is_buffer for one in self._exchange.tensors):
                 self._restore()  # Buffers have kept some values of their own while training.
                 self._masks.warn_of_fractions()
             self._notice.end()
