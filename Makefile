@@ -229,10 +229,11 @@ $(BUILD)/lib/libdiloco.a: $(call objects,$(LIB_SRC))
 	$(Q)$(AR) rcsD $@ $^
 
 # Only the public functions (diloco_*) are visible from outside the shared library, and of common/ it has what it uses.
+# It is never unloaded, since its watchdog outlasts the handles.
 $(BUILD)/lib/libdiloco.so: $(call objects,$(call sources,worker/link)) $(BUILD)/lib/common.a worker/link/libdiloco.map
 	@mkdir -p $(@D)
 	$(Q)$(CC) -shared $(LDFLAGS_ALL) -Wl,--version-script=worker/link/libdiloco.map -Wl,-soname,libdiloco.so.0 -o $@ \
-	  $(filter %.o %.a,$^) $(call found,openssl-libs) -lm $(LLHTTP_LIBS)
+	  -Wl,-z,nodelete $(filter %.o %.a,$^) $(call found,openssl-libs) -lm $(LLHTTP_LIBS)
 	$(Q)ln -sf libdiloco.so $@.0 # Under the name that programs load, so that they also start with this folder.
 
 define program_rule

@@ -57,6 +57,7 @@
 
 /* "owned" or "shared": what an export does if its folder holds another run's (export_folder.h). Not a flag either. */
 #define DL_ENV_EXPORT_FOLDER "DILOCO_EXPORT_FOLDER"
+#define DL_ENV_EXPORT_FINISHED "DILOCO_EXPORT_FINISHED" /* Tells diloco-export whether the job has succeeded. */
 
 /* Folder in which workers of a run on one machine share what is costly to find out (worker/data/cache.h). */
 #define DL_ENV_CACHE "DILOCO_CACHE_DIR"

@@ -5,6 +5,7 @@
 #include <errno.h>
 #include <fnmatch.h>
 #include <inttypes.h>
+#include <signal.h>
 #include <string.h>
 #include <sys/stat.h>
 
@@ -141,7 +142,9 @@ bool dl_export_label_parse(const char *text, struct dl_export_label *out)
     }
     *out = (struct dl_export_label){.run = strtoull(dl_json_text(root, "run", ""), NULL, 10),
                                     .tokens = dl_json_u64(root, "tokens", 0),
+                                    .round_budget = dl_json_u64(root, "roundBudget", 0),
                                     .is_finished = dl_json_bool(root, "finished", true)};
+    out->token_budget = dl_json_u64(root, "tokenBudget", out->tokens); /* Labels up to 0.8.0 have no budgets. */
     snprintf(out->job, sizeof out->job, "%s", dl_json_text(root, "job", ""));
     cJSON_Delete(root);
     return out->run != 0;
@@ -171,6 +174,8 @@ enum dl_rc dl_export_label_write(const char *folder, const struct dl_export_labe
     dl_json_put_text(&out, "job", label->job);
     dl_json_put_text(&out, "run", run);
     dl_json_put_u64(&out, "tokens", label->tokens);
+    dl_json_put_u64(&out, "tokenBudget", label->token_budget);
+    dl_json_put_u64(&out, "roundBudget", label->round_budget);
     dl_json_put_bool(&out, "finished", label->is_finished);
     dl_json_object_end(&out);
     DL_AUTO_FREE char *text = dl_json_finish(&out);
@@ -324,4 +329,46 @@ enum dl_rc dl_export_folder_claim(const char *folder, const struct dl_export_lab
     found.tokens = 0;
     found.is_finished = false;
     return dl_export_label_write(out, &found, err);
+}
+
+/* A finished export may have an adapter's weights alone. */
+static bool has_any_weights(const char *folder)
+{
+    DL_AUTO_DIR DIR *listing = opendir(folder);
+    const struct dirent *entry = NULL;
+    while (listing != NULL && (entry = readdir(listing)) != NULL && fnmatch("*.safetensors", entry->d_name, 0) != 0) {
+    }
+    return entry != NULL;
+}
+
+enum dl_rc dl_export_folder_spare_finished(char folder[PATH_MAX], const struct dl_export_label *label,
+                                           enum dl_export_policy policy, struct dl_err *err)
+{
+    char beside[PATH_MAX];
+    struct dl_export_label found;
+    if (label->is_finished || !dl_export_label_read(folder, &found) || !found.is_finished || !has_any_weights(folder)) {
+        return DL_OK;
+    }
+    if (policy == DL_EXPORT_EXCLUSIVE) {
+        return dl_err_set(err, DL_EEXISTS,
+                          "%s holds finished weights, and these are unfinished: choose another folder, or remove them",
+                          folder);
+    }
+    return dl_export_folder_claim(dl_path_join(folder, DL_EXPORT_UNFINISHED, beside), label, DL_EXPORT_OWNED, folder,
+                                  err);
+}
+
+void dl_export_folder_tidy(const char *folder)
+{
+    DL_AUTO_DIR DIR *listing = opendir(folder);
+    for (const struct dirent *entry; listing != NULL && (entry = readdir(listing)) != NULL;) {
+        const char *suffix = strstr(entry->d_name, ".safetensors.");
+        char *end = NULL;
+        long writer =
+            suffix != NULL ? strtol(suffix + strlen(".safetensors."), &end, 10) : 0; /* As in atomic_file.c. */
+        if (writer > 0 && writer <= INT_MAX && strcmp(end, ".tmp") == 0 && kill((pid_t)writer, 0) != 0 &&
+            errno == ESRCH) {
+            unlinkat(dirfd(listing), entry->d_name, 0);
+        }
+    }
 }

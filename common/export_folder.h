@@ -1,4 +1,5 @@
-/* dl_export_folder: keeps one run's export from replacing another's.
+/* dl_export_folder: keeps one run's export from replacing another's, and unfinished weights from replacing
+ * finished ones.
  *
  * Every export has a label, lineage.json, that names its run (lineage.h). A writer reads the label first, and the
  * policy says what happens if it is another run's. The functions that take a folder do I/O; any thread. */
@@ -14,6 +15,7 @@
 #define DL_EXPORT_LABEL_BYTES_MAX 4096
 #define DL_EXPORT_SUBFOLDER "run-" /* Followed by the id of the run whose export it holds. */
 #define DL_EXPORT_SUBFOLDER_MAX 32
+#define DL_EXPORT_UNFINISHED DL_EXPORT_SUBFOLDER "unfinished" /* For unfinished weights beside finished ones. */
 /* One line for each file: its CRC-32 as eight hex digits, a space, and its name. The Python package reads it, too. */
 #define DL_EXPORT_FILES_LIST ".exported"
 #define DL_EXPORT_CHECKSUM_DIGITS 8
@@ -26,7 +28,8 @@ struct dl_export_label {
     char job[DL_SPEC_NAME_MAX];
     uint64_t run; /* 0: unknown, because the syncer is older or has no state folder. */
     uint64_t tokens;
-    bool is_finished; /* The weights have had the job's whole budget. */
+    uint64_t token_budget, round_budget; /* The job's, at the time. */
+    bool is_finished;                    /* The job has succeeded with these weights. */
 };
 
 enum dl_export_policy {
@@ -75,5 +78,11 @@ DL_MUST_CHECK enum dl_rc dl_export_label_write(const char *folder, const struct 
  * DL_EEXISTS: the policy refuses, and nothing was changed. */
 DL_MUST_CHECK enum dl_rc dl_export_folder_claim(const char *folder, const struct dl_export_label *label,
                                                 enum dl_export_policy policy, char out[PATH_MAX], struct dl_err *err);
+/* Call on a claimed folder before writing weights. If they are unfinished and the folder's are finished, `folder`
+ * becomes its claimed subfolder DL_EXPORT_UNFINISHED. DL_EEXISTS: the policy is exclusive, and allows no subfolder. */
+DL_MUST_CHECK enum dl_rc dl_export_folder_spare_finished(char folder[PATH_MAX], const struct dl_export_label *label,
+                                                         enum dl_export_policy policy, struct dl_err *err);
+/* Removes the partial weights that killed exports have left in a claimed folder. */
+void dl_export_folder_tidy(const char *folder);
 
 #endif

@@ -55,10 +55,14 @@ enum dl_final_upload {
 /* Begins the answer to /status while a syncer reads its state. Its progress may follow. */
 #define DL_NOTICE_RESTORING "restoring the state"
 
+/* This file is in a state folder from the job's success until its budget is raised or it is rolled back. It has the
+ * merged rounds, the token budget and the round budget. */
+#define DL_SUCCEEDED_FILE "succeeded"
+
 /* Part of the error of an export from a volume that has no version of any fragment. */
 #define DL_EXPORT_NO_WEIGHTS "the syncer holds no weights yet"
 
 /* Begins the message of an export that went to a subfolder. The subfolder follows. */
-#define DL_EXPORT_BESIDE "another run's finished weights were kept, so this run's are in "
+#define DL_EXPORT_BESIDE "earlier finished weights were kept, so the new ones are in "
 
 #endif

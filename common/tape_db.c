@@ -43,6 +43,17 @@ static enum dl_rc stand_in_for(const struct dl_tape_db *tape, const char *table,
                : dl_tape_db_fail(tape, "the schema", err);
 }
 
+/* On a full disk, SQLite cannot create the index of the write-ahead log. Then nobody else has the database open, and a
+ * connection that keeps it to itself has that index in memory. */
+static int read_schema_alone(struct dl_tape_db *tape, const char *path, int *schema)
+{
+    sqlite3_close(dl_take(tape->db));
+    int code = sqlite3_open_v2(path, &tape->db, SQLITE_OPEN_READWRITE, NULL);
+    code = code == SQLITE_OK ? sqlite3_busy_timeout(tape->db, BUSY_MS) : code;
+    code = code == SQLITE_OK ? sqlite3_exec(tape->db, "PRAGMA locking_mode = EXCLUSIVE", NULL, NULL, NULL) : code;
+    return code == SQLITE_OK ? dl_tape_schema_read(tape->db, schema) : code;
+}
+
 static enum dl_rc open_from(struct dl_tape_db *tape, const char *folder, int least_schema, struct dl_err *err)
 {
     char path[PATH_BYTES_MAX];
@@ -56,7 +67,9 @@ static enum dl_rc open_from(struct dl_tape_db *tape, const char *folder, int lea
     }
     sqlite3_busy_timeout(tape->db, BUSY_MS);
     int schema = DL_TAPE_SCHEMA_NONE;
-    if (dl_tape_schema_read(tape->db, &schema) != SQLITE_OK) {
+    if (dl_tape_schema_read(tape->db, &schema) != SQLITE_OK &&
+        (sqlite3_extended_errcode(tape->db) != SQLITE_IOERR_SHMSIZE ||
+         read_schema_alone(tape, path, &schema) != SQLITE_OK)) {
         return dl_tape_db_fail(tape, "the schema", err);
     }
     if (schema == DL_TAPE_SCHEMA_NONE) {

@@ -6,6 +6,7 @@
 #include "cli/cluster/logs.h"
 #include "cli/run_folder/control.h"
 #include "cli/run_folder/exporter.h"
+#include "cli/run_folder/resume.h"
 #include "cli/run_folder/shards.h"
 #include "common/grants_file.h"
 #include "common/mem.h"
@@ -55,13 +56,14 @@ static enum dl_rc read_view(struct op_target *target, struct op_view *view, stru
     char path[OP_PATH_MAX];
     size_t size = 0;
     free(dl_take(text));
+    bool is_gone = asked == DL_ENOTFOUND && !op_rundir_is_locked(&target->dir); /* It is silent while it exports. */
     op_rundir_path(&target->dir, "status.json", path);
     enum dl_rc rc = dl_file_read(path, DL_JSON_BYTES_MAX, &text, &size, err);
     if (rc == DL_ENOTFOUND) {
         return dl_err_set(err, rc, "%s holds no run (status.json is not there): name a run folder", target->dir.path);
     }
     rc = rc == DL_OK ? op_view_from_json(view, text, size, err) : rc;
-    if (rc == DL_OK && asked == DL_ENOTFOUND && !view->is_over) {
+    if (rc == DL_OK && is_gone && !view->is_over) {
         op_view_interrupt(view);
     } else if (rc == DL_OK && view->outcome.has_failed && view->outcome.reason[0] == 0) {
         read_report(&target->dir, &view->outcome);
@@ -243,6 +245,13 @@ static enum dl_rc export_weights(struct op_target *target, struct op_download_op
 {
     char id[OP_CHECKPOINT_ID_BYTES] = "";
     struct dl_err own;
+    if (options.checkpoint == NULL && op_export_is_rolling_back(&target->dir)) {
+        return dl_err_set(err, DL_EINVAL,
+                          "a rollback of %s is unfinished, so its weights are from two moments: repeat the rollback, "
+                          "or name a --checkpoint",
+                          target->dir.path);
+    }
+    op_export_set_finished(op_resume_is_complete(&target->dir));
     bool is_own = options.checkpoint == NULL && op_target_make_checkpoint(target, "", id, &own) == DL_OK;
     const char *checkpoint = is_own ? id : options.checkpoint;
     const char *const words[] = {"--out", options.folder, checkpoint != NULL ? "--checkpoint" : NULL, checkpoint, NULL};

@@ -214,7 +214,7 @@ static enum dl_rc export_shards(struct download *download, const struct sy_fetch
     }
     rc = rc == DL_OK ? sy_fetch_weights(fetch, &made, err) : rc;
     if (rc == DL_OK) {
-        sy_exported_print(&made, fetch->out);
+        sy_exported_print(&made, made.folder);
     }
     free(made.clock);
     return rc;
@@ -378,6 +378,10 @@ enum dl_rc op_download(struct op_cluster *cluster, const struct op_download_opti
     if ((rc == DL_ENOTFOUND && options->checkpoint == NULL) || (rc == DL_OK && options->is_from_claim)) {
         return download_output(cluster, options, err);
     }
+    if (rc == DL_OK && job.rollback[0] != 0 && options->checkpoint == NULL) {
+        return dl_err_set(err, DL_EINVAL, "a rollback of job %s is unfinished: repeat it, or name a --checkpoint",
+                          job.name);
+    }
     rc = rc == DL_OK ? op_cluster_secret(cluster, secret, err) : rc;
     if (rc != DL_OK) {
         return rc;
@@ -386,6 +390,8 @@ enum dl_rc op_download(struct op_cluster *cluster, const struct op_download_opti
                                            .secret = secret,
                                            .checkpoint = options->checkpoint,
                                            .out = options->folder,
+                                           .policy = options->policy,
+                                           .has_succeeded = job.phase == OP_JOB_SUCCEEDED,
                                            .resumes = true,
                                            .get = get,
                                            .context = &download};

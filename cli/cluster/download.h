@@ -11,6 +11,7 @@
 
 struct op_download_options {
     const char *job, *folder;
+    enum dl_export_policy policy;
     const char *checkpoint; /* NULL: the newest versions. */
     bool is_from_claim;     /* Copies a finished export from the output claim, as is done when the job is gone. */
     uint64_t run;           /* That export's subfolder; 0: the top folder. */

@@ -37,6 +37,7 @@ struct follow {
     bool has_told_unsaved, has_shown_absent;
     int64_t started_ns, pods_due_ns, line_due_ns, problem_due_ns;
     enum op_job_phase phase;
+    bool has_script_failed;
     char shown_phase[24], problem[DL_MAX(OP_CONDITION_MESSAGE_MAX, DL_ERR_TEXT_MAX) + 96];
     uint64_t crashes[CRASHES_KEPT]; /* Hashes of the errors that were shown, so that each is shown once. */
     uint32_t crash_count;
@@ -148,6 +149,8 @@ static enum dl_rc read_job(struct follow *follow, struct dl_err *err)
     op_outcome_of_status(job.status, outcome); /* The job may have ended since the view was read. */
     op_outcome_take_status(outcome, &follow->view->status, 0);
     follow->phase = job.phase;
+    follow->has_script_failed = strcmp(dl_json_text(dl_json_member(job.status, "outcome"), "reason", ""),
+                                       op_reason_name(OP_REASON_SCRIPT_FAILED)) == 0;
     follow->has_weights = !job.is_site;
     op_outcome_announce(outcome, &follow->told, &follow->terminal);
     if (job.is_over) {
@@ -272,6 +275,7 @@ static enum dl_rc watch(struct follow *follow, int signals, enum op_follow_end *
         if (rc == DL_OK && op_job_is_over(follow->phase)) {
             *out = follow->phase == OP_JOB_SUCCEEDED ? OP_FOLLOW_SUCCEEDED
                    : follow->phase == OP_JOB_STOPPED ? OP_FOLLOW_STOPPED
+                   : follow->has_script_failed       ? OP_FOLLOW_SCRIPT_FAILED
                                                      : OP_FOLLOW_FAILED;
             return DL_OK;
         }

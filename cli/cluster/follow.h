@@ -10,7 +10,14 @@ int op_follow_open_signals(void);
 /* Waits until the next frame is due. True: the user wants to leave. */
 bool op_follow_wait(int signals, struct op_terminal *terminal);
 
-enum op_follow_end { OP_FOLLOW_SUCCEEDED, OP_FOLLOW_STOPPED, OP_FOLLOW_FAILED, OP_FOLLOW_DELETED, OP_FOLLOW_DETACHED };
+enum op_follow_end {
+    OP_FOLLOW_SUCCEEDED,
+    OP_FOLLOW_STOPPED,
+    OP_FOLLOW_FAILED,
+    OP_FOLLOW_SCRIPT_FAILED, /* It has exported its weights all the same. */
+    OP_FOLLOW_DELETED,
+    OP_FOLLOW_DETACHED,
+};
 
 /* Shows a job in a cluster, with its problems and the last output of learners that crash or do not join. It saves their
  * output in the run folder `folder`, and rides out a connection that is lost for a few minutes. `is_plain`: print lines

@@ -74,18 +74,43 @@ int op_cmd_kill(int argc, char **argv)
 }
 
 static const char stop_help[] =
-    "usage: diloco stop RUN|ddj/JOB\n"
+    "usage: diloco stop RUN|ddj/JOB [--finish]\n"
     "\n"
     "Stop a run gracefully: merge once more, upload a checkpoint if it has a bucket, and export the weights. It can\n"
     "be resumed. For a job in a cluster, you need permission to get its Secret, and pods/proxy or\n"
     "pods/portforward. While one of its syncers is away, the command fails and changes nothing.";
 
+/* Once the first shard has succeeded, the planner tells any shard that this command could not reach. */
+static enum dl_rc finish(struct op_target *target, struct dl_err *err)
+{
+    uint32_t shards = 0;
+    enum dl_rc rc = target->ops->shards(target, &shards, err);
+    for (uint32_t shard = 0; rc == DL_OK && shard < DL_MAX(shards, 1u); shard++) {
+        DL_AUTO_FREE char *response = NULL;
+        enum dl_rc told = target->ops->command(target, shard, "finish", "", "", &response, err);
+        rc = shard == 0 ? told : DL_OK;
+    }
+    if (rc == DL_OK) {
+        printf("%s is finishing; its result is complete once its phase is Succeeded\n", target->name);
+    }
+    return rc;
+}
+
 int op_cmd_stop(int argc, char **argv)
 {
+    bool finishes = false;
+    const struct dl_option options[] = {
+        {"finish", NULL,
+         "end the job as a success, as if its budget were used: scripts run their last lines, and the export is "
+         "labeled finished",
+         .flag = &finishes},
+        {0},
+    };
     struct op_cluster_place place = {0};
     struct dl_err err;
     const struct op_syntax syntax = {.command = "stop",
                                      .help = stop_help,
+                                     .options = options,
                                      .place = &place,
                                      .operands_min = 1,
                                      .operands_max = 1,
@@ -96,5 +121,8 @@ int op_cmd_stop(int argc, char **argv)
     }
     OP_AUTO_TARGET target = {0};
     enum dl_rc rc = op_target_open(parsed.first, &place, &target, &err);
-    return op_cli_end("stop", rc == DL_OK ? target.ops->stop(&target, &err) : rc, &err);
+    if (rc == DL_OK) {
+        rc = finishes ? finish(&target, &err) : target.ops->stop(&target, &err);
+    }
+    return op_cli_end("stop", rc, &err);
 }

@@ -5,6 +5,8 @@
 #include "cli/cluster/rollback.h"
 #include "cli/commands/options.h"
 #include "cli/run_folder/exporter.h"
+#include "cli/run_folder/resume.h"
+#include "cli/view/view.h"
 #include "common/clock.h"
 #include "common/mem.h"
 #include "common/text/quote.h"
@@ -31,12 +33,33 @@ static void advise(const char *job, const struct op_cluster_place *place, const 
     }
 }
 
-static enum dl_rc roll_back_run(const struct op_rundir *dir, const char *checkpoint, struct dl_err *err)
+/* The run no longer has the weights with which it has succeeded. */
+static enum dl_rc withdraw_success(const struct op_rundir *dir, struct op_view *view, struct dl_err *err)
 {
+    snprintf(view->phase, sizeof view->phase, "%s", op_job_phase_name(OP_JOB_STOPPED));
+    snprintf(view->message, sizeof view->message, "rolled back to a checkpoint");
+    op_outcome_set_phase(&view->outcome, OP_JOB_STOPPED);
+    snprintf(view->outcome.reason, sizeof view->outcome.reason, "RolledBack");
+    snprintf(view->outcome.message, sizeof view->outcome.message, "%s", view->message);
+    DL_AUTO_FREE char *text = op_view_to_json(view);
+    return text != NULL ? op_rundir_write(dir, "status.json", text, 0666, err)
+                        : dl_err_set(err, DL_ENOMEM, "no memory for the run's status");
+}
+
+static enum dl_rc roll_back_run(struct op_target *target, const char *checkpoint, struct dl_err *err)
+{
+    const struct op_rundir *dir = &target->dir;
+    struct op_view *view = NULL;
     DL_AUTO_FD int lock = -1;
     char to[OP_CHECKPOINT_BYTES_MAX];
     enum dl_rc rc = op_rundir_lock(dir, &lock, err);
     rc = rc == DL_OK ? op_export_roll_back(dir, checkpoint, to, err) : rc;
+    if (rc == DL_OK && op_resume_is_complete(dir)) {
+        rc = op_view_new(&view, err);
+        rc = rc == DL_OK ? target->ops->view(target, view, err) : rc;
+        rc = rc == DL_OK ? withdraw_success(dir, view, err) : rc;
+        op_view_free(view);
+    }
     if (rc == DL_OK) {
         printf("resume with: diloco run --resume %s\n", DL_SHELL_WORD(dir->path));
     }
@@ -78,7 +101,7 @@ int op_cmd_rollback(int argc, char **argv)
     if (rc == DL_OK && is_list) {
         rc = target.ops->print_checkpoints(&target, &parsed.code, &err);
     } else if (rc == DL_OK) {
-        rc = target.ops->is_local ? roll_back_run(&target.dir, rollback.checkpoint, &err)
+        rc = target.ops->is_local ? roll_back_run(&target, rollback.checkpoint, &err)
                                   : op_rollback_run(target.cluster, &rollback, &err);
     }
     if (rc == DL_OK) {

@@ -261,7 +261,7 @@ static enum dl_rc follow_and_download(struct op_cluster *cluster, const struct a
     *code = end == OP_FOLLOW_SUCCEEDED                              ? DL_EXIT_OK
             : end == OP_FOLLOW_STOPPED || end == OP_FOLLOW_DETACHED ? DL_EXIT_SAVED
                                                                     : DL_EXIT_FAILED;
-    bool has_weights = end == OP_FOLLOW_SUCCEEDED || end == OP_FOLLOW_STOPPED;
+    bool has_weights = end == OP_FOLLOW_SUCCEEDED || end == OP_FOLLOW_STOPPED || end == OP_FOLLOW_SCRIPT_FAILED;
     if (rc == DL_OK && has_weights && !run->is_site) {
         char final[sizeof run->folder + 8];
         snprintf(final, sizeof final, "%s/final", run->folder);
@@ -271,10 +271,11 @@ static enum dl_rc follow_and_download(struct op_cluster *cluster, const struct a
         /* Only a new job is sure to have the top folder of its output claim to itself. */
         rc = op_download(
             cluster,
-            &(struct op_download_options){.job = run->job, .folder = final, .is_from_claim = is_new || run->expires},
+            &(struct op_download_options){
+                .job = run->job, .folder = final, .policy = DL_EXPORT_OWNED, .is_from_claim = is_new || run->expires},
             err);
     }
-    if (!is_deleted && (rc != DL_OK || !has_weights)) {
+    if (!is_deleted && (rc != DL_OK || !has_weights || end == OP_FOLLOW_SCRIPT_FAILED)) {
         print_next_steps(&arguments->place, run, end != OP_FOLLOW_DETACHED, has_weights && (is_new || run->expires));
     }
     rmdir(run->folder); /* This fails, as it should, if the folder holds anything. */

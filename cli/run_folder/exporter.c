@@ -12,6 +12,7 @@
 
 #include "cli/run_folder/preflight.h"
 #include "cli/run_folder/shards.h"
+#include "common/env.h"
 #include "common/exit_codes.h"
 #include "common/mem.h"
 #include "common/os/file.h"
@@ -73,6 +74,11 @@ static int run(const struct op_rundir *dir, const char *const *more, bool is_qui
 int op_export_run(const struct op_rundir *dir, const char *const *more, struct dl_err *err)
 {
     return run(dir, more, false, err);
+}
+
+void op_export_set_finished(bool has_succeeded)
+{
+    setenv(DL_ENV_EXPORT_FINISHED, has_succeeded ? "1" : "0", 1);
 }
 
 bool op_export_is_rolling_back(const struct op_rundir *dir)

@@ -9,6 +9,9 @@
 /* `more`: its further arguments, NULL at the end. Its exit code, or -1: it could not be run (`err`). */
 int op_export_run(const struct op_rundir *dir, const char *const *more, struct dl_err *err);
 
+/* Says whether the run has succeeded, so that later exports label its newest weights finished. */
+void op_export_set_finished(bool has_succeeded);
+
 #define OP_CHECKPOINT_BYTES_MAX 2048 /* Its id, name or vector clock. */
 
 /* Takes all shards back to the checkpoint `wanted`; NULL: to that of a roll-back that was cut off, since its shards

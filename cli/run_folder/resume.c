@@ -3,6 +3,7 @@
 
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <unistd.h>
 
 #include "cli/run_folder/data_check.h"
@@ -11,6 +12,7 @@
 #include "common/os/file.h"
 #include "common/tape_db.h"
 #include "common/text/json.h"
+#include "operator/reconcile/plan.h"
 
 static const struct {
     const char *name;
@@ -39,6 +41,21 @@ enum dl_rc op_resume_check(const struct op_rundir *dir, const struct dl_spec *sp
         }
     }
     return DL_OK;
+}
+
+bool op_resume_is_complete(const struct op_rundir *dir)
+{
+    char path[OP_PATH_MAX];
+    DL_AUTO_FREE char *text = NULL;
+    size_t size = 0;
+    struct dl_err ignored;
+    op_rundir_path(dir, "status.json", path);
+    DL_AUTO_JSON cJSON *status =
+        dl_file_read(path, DL_JSON_BYTES_MAX, &text, &size, &ignored) == DL_OK ? cJSON_Parse(text) : NULL;
+    const cJSON *outcome = dl_json_member(status, "outcome");
+    const char *reason = dl_json_text(outcome, "reason", "");
+    return strcmp(dl_json_text(outcome, "phase", ""), op_job_phase_name(OP_JOB_SUCCEEDED)) == 0 ||
+           strcmp(reason, op_reason_name(OP_REASON_EXPORT_FAILED)) == 0;
 }
 
 enum dl_rc op_resume_backup_new(const struct op_rundir *dir, struct op_resume_backup **out, struct dl_err *err)

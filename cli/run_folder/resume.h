@@ -22,4 +22,7 @@ enum op_resume_scope {
 DL_MUST_CHECK enum dl_rc op_resume_restore(const struct op_resume_backup *backup, const struct op_rundir *dir,
                                            enum op_resume_scope scope, struct dl_err *err);
 
+/* Whether the run's last start has completed its training and its script, even if the export then failed. */
+bool op_resume_is_complete(const struct op_rundir *dir);
+
 #endif

@@ -195,6 +195,12 @@ enum dl_rc op_rundir_lock(const struct op_rundir *dir, int *fd, struct dl_err *e
                : dl_err_errno(err, dl_file_rc(number), number, "lock the run folder %s", dir->path);
 }
 
+bool op_rundir_is_locked(const struct op_rundir *dir)
+{
+    DL_AUTO_FD int fd = open(dir->path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    return fd >= 0 && flock(fd, LOCK_SH | LOCK_NB) != 0 && errno == EWOULDBLOCK;
+}
+
 static int is_visible(const struct dirent *entry)
 {
     return entry->d_name[0] != '.';

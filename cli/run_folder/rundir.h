@@ -39,6 +39,7 @@ DL_MUST_CHECK enum dl_rc op_rundir_complete(const struct op_rundir *dir, uint32_
 
 /* Holds the folder against another supervisor for as long as `*fd` is open. DL_EEXISTS: one has it. */
 DL_MUST_CHECK enum dl_rc op_rundir_lock(const struct op_rundir *dir, int *fd, struct dl_err *err);
+bool op_rundir_is_locked(const struct op_rundir *dir);
 
 /* The run folder that status, top, scale, kill and generate mean: `wanted`, here or in runs/, or else the newest
  * there. DL_ENOTFOUND. */

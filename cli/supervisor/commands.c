@@ -107,7 +107,7 @@ char *op_commands_answer(void *context, const char *line)
         return op_view_to_json(s->watch->view);
     }
     if (count == 1 && strcmp(words[0], "stop") == 0) {
-        if (s->plan.reason == OP_REASON_COMPLETED) {
+        if (s->plan.reason == OP_REASON_COMPLETED && !s->watch->is_lingering) {
             return strdup("ok: the job has used its budget and is finishing, so there is nothing to stop\n");
         }
         op_demand_set_wish(s, s->demand->wanted.wish == OP_WISH_NONE ? OP_WISH_STOP : s->demand->wanted.wish);

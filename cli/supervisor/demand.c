@@ -40,7 +40,9 @@ void op_demand_scale(struct op_supervisor *s, uint32_t replicas, const char *why
     bool endpoints_known = s->demand->wanted.endpoints_known;
     enum op_stop_wish wish = s->demand->wanted.wish;
     uint64_t retries = s->demand->wanted.learner_retries;
+    bool has_script_finished = s->demand->wanted.has_script_finished;
     op_wanted_from_spec(s->spec, replicas, &s->demand->wanted);
+    s->demand->wanted.has_script_finished = has_script_finished;
     s->demand->wanted.limits = limits;
     s->demand->wanted.endpoints_known = endpoints_known;
     s->demand->wanted.wish = wish;
@@ -118,6 +120,11 @@ void op_demand_set_wish(struct op_supervisor *s, enum op_stop_wish wish)
 void op_demand_set_suspended(struct op_supervisor *s, bool is_suspended)
 {
     s->demand->wanted.suspend = is_suspended;
+}
+
+void op_demand_set_script_finished(struct op_supervisor *s, bool has_finished)
+{
+    s->demand->wanted.has_script_finished = has_finished;
 }
 
 void op_demand_set_endpoints_known(struct op_supervisor *s, bool are_known)

@@ -19,6 +19,7 @@ void op_demand_set_room(struct op_supervisor *s, uint32_t id, uint32_t ranks);
 void op_demand_set_all_rooms(struct op_supervisor *s, uint32_t ranks);
 void op_demand_set_wish(struct op_supervisor *s, enum op_stop_wish wish);
 void op_demand_set_suspended(struct op_supervisor *s, bool is_suspended);
+void op_demand_set_script_finished(struct op_supervisor *s, bool has_finished);
 void op_demand_set_endpoints_known(struct op_supervisor *s, bool are_known);
 void op_demand_tell_excluded(struct op_supervisor *s); /* Call after each plan. */
 

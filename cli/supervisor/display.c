@@ -100,6 +100,13 @@ void op_display_turn(struct op_supervisor *s)
     }
 }
 
+void op_display_now(struct op_supervisor *s)
+{
+    op_watch_view(s);
+    print_new_events(s);
+    save(s);
+}
+
 void op_display_final(struct op_supervisor *s)
 {
     s->display->drawn_ns = s->display->line_ns = 0;

@@ -25,6 +25,7 @@ DL_MUST_CHECK enum dl_rc op_display_init(struct op_supervisor *s, struct dl_err 
 void op_display_on_resize(struct op_supervisor *s);
 void op_display_tell_page(struct op_supervisor *s);
 void op_display_turn(struct op_supervisor *s);
+void op_display_now(struct op_supervisor *s);   /* Before the loop is busy for long. */
 void op_display_final(struct op_supervisor *s); /* Once all processes are gone. */
 
 /* display_outcome.c */

@@ -28,10 +28,10 @@
 
 #define SAMPLE_SECONDS_MAX 120
 
-int op_finish_code(const struct op_supervisor *s, bool lacks_weights)
+int op_finish_code(const struct op_supervisor *s)
 {
     if (s->plan.phase == OP_JOB_SUCCEEDED) {
-        return lacks_weights ? DL_EXIT_FAILED : DL_EXIT_OK;
+        return DL_EXIT_OK;
     }
     if (s->plan.phase == OP_JOB_STOPPED) {
         return DL_EXIT_SAVED; /* Killed or not: what was merged is on disk. */
@@ -65,6 +65,8 @@ int op_finish_code(const struct op_supervisor *s, bool lacks_weights)
     case OP_REASON_OTHER_JOB_NEEDS_QUOTA:
     case OP_REASON_NOTHING_TO_EVALUATE:
     case OP_REASON_SYNCER_AWAY:
+    case OP_REASON_SCRIPT_FAILED:
+    case OP_REASON_EXPORT_FAILED:
     case OP_REASON_COUNT: break;
     }
     return DL_EXIT_FAILED;
@@ -120,31 +122,36 @@ static char *make_sample(struct op_supervisor *s)
 }
 
 /* The built-in evaluator has exported weights too, but it may have left before it had the last ones. */
-static bool needs_export(const struct op_supervisor *s)
+bool op_finish_needs_export(const struct op_supervisor *s)
 {
-    bool has_succeeded = s->plan.phase == OP_JOB_SUCCEEDED; /* A short run succeeds before a poll sees a learner. */
+    /* A short run is trained before a poll sees a learner. */
+    bool is_trained = s->plan.phase == OP_JOB_SUCCEEDED || s->plan.reason == OP_REASON_SCRIPT_FAILED;
     bool was_killed = s->demand->wanted.wish == OP_WISH_KILL;
     bool has_script = s->options->trainer != NULL;
     bool has_work =
         has_script ? s->demand->has_any_joined : s->plan.phase == OP_JOB_STOPPED && s->watch->view->status.tokens > 0;
-    return (has_script || s->demand->wanted.evaluator) && (has_succeeded || (has_work && !was_killed));
+    return (has_script || s->demand->wanted.evaluator) && (is_trained || (has_work && !was_killed));
 }
 
-static bool export_weights(const struct op_supervisor *s)
+static bool export_weights(const struct op_supervisor *s, bool has_succeeded, char problem[OP_PLAN_TEXT_MAX])
 {
     char out[OP_PATH_MAX];
     struct dl_err err = {.text = ""};
     op_rundir_path(&s->dir, "final", out);
     setenv(DL_ENV_EXPORT_FOLDER, "owned", 1);
+    op_export_set_finished(has_succeeded);
     int code = op_export_run(&s->dir, (const char *const[]){"--out", out, NULL}, &err);
     if (code != DL_EXIT_OK) {
         fprintf(stderr, "diloco run: the weights are not written%s%s; `diloco export %s --out DIR` does it later\n",
                 err.text[0] != 0 ? ": " : "", err.text, DL_SHELL_WORD(s->dir.path));
+        snprintf(problem, OP_PLAN_TEXT_MAX,
+                 "training is complete, but final/ does not have its weights: run `diloco export RUN --out DIR`, or "
+                 "`diloco run --resume RUN`");
     }
     return code == DL_EXIT_OK;
 }
 
-static bool upload_weights(const struct op_supervisor *s)
+static bool upload_weights(const struct op_supervisor *s, char problem[OP_PLAN_TEXT_MAX])
 {
     char folder[OP_PATH_MAX];
     struct dl_bucket_final made;
@@ -155,12 +162,21 @@ static bool upload_weights(const struct op_supervisor *s)
     if (dl_bucket_upload_final(s->spec, folder, &made, &err) != DL_OK) {
         fprintf(stderr, "diloco run: %s\nThe weights are in %s; `diloco run --resume %s` retries the upload.\n",
                 err.text, folder, DL_SHELL_WORD(s->dir.path));
+        snprintf(
+            problem, OP_PLAN_TEXT_MAX,
+            "the weights are in final/, but their upload to the bucket failed: `diloco run --resume RUN` retries it");
         return false;
     }
     if (made.is_subfolder) {
         printf(DL_EXPORT_BESIDE "%s\n", made.url);
     }
     return true;
+}
+
+bool op_finish_export(const struct op_supervisor *s, bool has_succeeded, char problem[OP_PLAN_TEXT_MAX])
+{
+    return export_weights(s, has_succeeded, problem) &&
+           (!has_succeeded || s->spec->bucket.url[0] == 0 || upload_weights(s, problem));
 }
 
 /* The dashboard is to show the run also when its state, which is large, has been removed. */
@@ -192,11 +208,19 @@ static void explain_failure(const struct op_supervisor *s)
         fprintf(stderr, "  restarts: %llu\n", (unsigned long long)outcome->restarts);
     }
     fprintf(stderr, "  logs: %s/logs/\n", s->dir.path);
+    if (s->plan.reason == OP_REASON_SCRIPT_FAILED) {
+        fprintf(stderr, "  to run the script's last lines again: diloco run --resume %s\n", DL_SHELL_WORD(s->dir.path));
+        return;
+    }
     char weights[OP_PATH_MAX];
     struct dl_export_label label;
     op_rundir_path(&s->dir, "final", weights);
-    /* They may have replaced a finished model. Without a step, they are as the last start left them. */
-    if (s->watch->first_step_ns != 0 && dl_export_label_read(weights, &label) && !label.is_finished) {
+    if (dl_export_label_read(weights, &label) && label.is_finished) {
+        op_rundir_path(&s->dir, "final/" DL_EXPORT_UNFINISHED, weights);
+    }
+    /* Without a step, they are as the last start left them. */
+    if (s->watch->first_step_ns != 0 && s->plan.reason != OP_REASON_EXPORT_FAILED &&
+        dl_export_label_read(weights, &label) && !label.is_finished) {
         fprintf(stderr, "  unfinished weights, which may be damaged: %s\n", weights);
     }
 }
@@ -243,15 +267,11 @@ void op_finish_tell_flaws(const struct op_supervisor *s)
     }
 }
 
-bool op_finish(struct op_supervisor *s)
+void op_finish(struct op_supervisor *s)
 {
-    bool lacks_weights = needs_export(s) && !export_weights(s);
     DL_AUTO_FREE char *sample = NULL;
-    if (s->plan.phase == OP_JOB_SUCCEEDED && !lacks_weights && s->options->sample != NULL) {
+    if (s->plan.phase == OP_JOB_SUCCEEDED && s->options->sample != NULL) {
         sample = make_sample(s);
-    }
-    if (s->plan.phase == OP_JOB_SUCCEEDED && !lacks_weights && s->spec->bucket.url[0] != 0) {
-        lacks_weights = !upload_weights(s);
     }
     keep_history(s);
     struct dl_err err = {.text = ""};
@@ -273,5 +293,4 @@ bool op_finish(struct op_supervisor *s)
         printf("resume with: diloco run --resume %s\n", DL_SHELL_WORD(s->dir.path));
     }
     fflush(stdout);
-    return !lacks_weights;
 }

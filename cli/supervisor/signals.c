@@ -8,7 +8,6 @@
 #include <unistd.h>
 
 #include "cli/supervisor/demand.h"
-#include "cli/supervisor/watch.h"
 #include "common/clock.h"
 #include "common/mem.h"
 #include "common/os/compat.h"
@@ -48,7 +47,7 @@ void op_signals_interrupt(struct op_supervisor *s, int number)
     }
     s->signals->interrupted_ns = now_ns;
     s->signals->interrupts++;
-    bool is_first = s->signals->interrupts == 1 && !s->watch->is_lingering; /* Those that linger do so after the job. */
+    bool is_first = s->signals->interrupts == 1;
     op_demand_set_wish(s, is_first ? OP_WISH_STOP : OP_WISH_KILL);
     op_events_add(&s->events, s->now_ns, "stop", "", "SIG%s: %s%s", dl_signal_name(number),
                   !is_first                  ? "killing"

@@ -3,6 +3,7 @@
 
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <unistd.h>
 
 #include "cli/run_folder/control.h"
@@ -221,6 +222,7 @@ static enum dl_rc set_up(struct run *run, struct dl_err *err)
     }
     op_relay_start(s);
     op_demand_init(s, s->listen->gateway != NULL);
+    op_demand_set_script_finished(s, options->trainer != NULL && run->backup != NULL && op_resume_is_complete(&s->dir));
     op_watch_begin(s);
     note_trainer(s);
     if (options->trainer != NULL) {
@@ -335,7 +337,23 @@ static void turn(struct run *run)
     op_disturb_turn(s);
     plan(s);
     op_watch_lingering(s);
-    op_display_turn(s);
+}
+
+/* The stored status says Finishing until the export is durable, so a run that is killed meanwhile is Interrupted. */
+static void export(struct op_supervisor *s)
+{
+    const struct op_plan ended = s->plan;
+    char problem[OP_PLAN_TEXT_MAX];
+    s->plan.phase = OP_JOB_FINISHING;
+    snprintf(s->plan.message, sizeof s->plan.message, "exporting the weights");
+    op_display_now(s);
+    bool is_exported = op_finish_export(s, ended.phase == OP_JOB_SUCCEEDED, problem);
+    s->plan = ended;
+    if (!is_exported && ended.phase == OP_JOB_SUCCEEDED) {
+        s->plan.phase = OP_JOB_FAILED;
+        s->plan.reason = OP_REASON_EXPORT_FAILED;
+        memcpy(s->plan.message, problem, sizeof problem);
+    }
 }
 
 enum dl_rc op_supervise(const struct op_run_options *options, int *exit_code, struct dl_err *err)
@@ -352,25 +370,28 @@ enum dl_rc op_supervise(const struct op_run_options *options, int *exit_code, st
         }
         turn(run);
         while (!op_job_is_over(s->plan.phase)) {
+            op_display_turn(s);
             wait_for_something(run);
             turn(run);
         }
         op_failures_close(s);
+        op_control_close(&run->control, &s->dir);
+        if (options->join == NULL && op_finish_needs_export(s)) {
+            export(s);
+        }
         op_watch_final(s);
         op_disturb_final(s);
         op_watch_view(s);
         op_display_final(s);
-        op_control_close(&run->control, &s->dir);
-        bool lacks_weights = false;
         if (options->join != NULL) {
             op_relay_flush(s);
             rc = op_guest_finish(s, err);
             op_relay_stop(s);
         } else {
-            lacks_weights = !op_finish(s);
+            op_finish(s);
         }
         op_finish_tell_flaws(s);
-        *exit_code = op_finish_code(s, lacks_weights);
+        *exit_code = op_finish_code(s);
         undo_failed_resume(run, *exit_code);
     } else {
         op_guest_leave(s);

@@ -96,6 +96,7 @@ static void follow_progress(struct op_supervisor *s)
             last != NULL && op_poller_view(s->poller, i, s->now_ns, false) == NULL ? UINT64_C(1) << i : 0;
         op_poll_add_end(&progress, i, last != NULL ? last->result : DL_STATUS_RESULT_NONE,
                         last != NULL && last->phase >= DL_STATUS_FINISHING);
+        progress.main = i == 0 && last != NULL ? op_final_main_of(last) : progress.main;
         if (last != NULL && last->result > DL_STOP_REQUESTED) {
             op_local_outcome_set_failure(s, last->message);
         }
@@ -103,6 +104,9 @@ static void follow_progress(struct op_supervisor *s)
     progress.result = DL_MAX(progress.result, s->outcome->progress.result); /* A restarted syncer has forgotten it. */
     progress.finishing = progress.finishing || s->watch->view->progress >= 1;
     progress.heard_ns = op_poller_heard_ns(s->poller);
+    if (s->watch->has_heard_all_shards && !progress.finishing) { /* A finished run has more to train. */
+        op_demand_set_script_finished(s, false);
+    }
     op_local_outcome_set_progress(s, &progress);
 }
 
@@ -266,11 +270,8 @@ void op_watch_lingering(struct op_supervisor *s)
     s->watch->finishing_ns = s->watch->finishing_ns != 0 ? s->watch->finishing_ns : s->now_ns;
     if (s->now_ns - s->watch->finishing_ns >= LINGERING_NS) {
         s->watch->is_lingering = true;
-        op_events_add(&s->events, s->now_ns, "note", "",
-                      "%u learner%s still at work after the job's end, and may be for %u s "
-                      "(learners.afterTrainingSeconds); Ctrl-C ends this",
-                      s->plan.running, s->plan.running == 1 ? " is" : "s are",
-                      s->spec->learners.after_training_seconds);
+        op_events_add(&s->events, s->now_ns, "note", "", "%u learner%s still at work after training; Ctrl-C ends this",
+                      s->plan.running, s->plan.running == 1 ? " is" : "s are");
     }
 }
 

@@ -2,6 +2,7 @@
 #include "common/bucket/bucket.h"
 
 #include <errno.h>
+#include <fnmatch.h>
 #include <inttypes.h>
 #include <limits.h>
 #include <stdio.h>
@@ -21,6 +22,7 @@
 #define REQUEST_NS (300 * DL_NS_PER_SECOND)
 #define TRANSFER_NS (24 * 3600 * DL_NS_PER_SECOND) /* rclone itself gives up much sooner on a stalled connection. */
 #define FINAL "final"
+#define FINAL_PATH_MAX (sizeof FINAL + 2 * (size_t)DL_EXPORT_SUBFOLDER_MAX)
 #define FINAL_LISTING_BYTES_MAX (4u << 20)
 #define RULES_BYTES_MAX ((size_t)256 << 20)
 #define RULES_FILE ".rules"
@@ -304,6 +306,44 @@ static const char *next_file(const char *listing, char name[NAME_MAX + 1])
     return NULL;
 }
 
+/* Leaves `out` as it is if the folder has no valid label. */
+static enum dl_rc read_label(const struct dl_bucket *bucket, const char *folder, struct dl_export_label *out,
+                             struct dl_err *err)
+{
+    char path[PATH_MAX];
+    struct dl_export_label found;
+    struct dl_buf text;
+    dl_buf_init(&text, DL_EXPORT_LABEL_BYTES_MAX);
+    enum dl_rc rc = dl_bucket_read(bucket, dl_path_join(folder, DL_EXPORT_LABEL, path), &text, err);
+    if (text.size > 0 && dl_export_label_parse(text.data, &found)) {
+        *out = found;
+    }
+    dl_buf_release(&text);
+    return rc;
+}
+
+enum dl_rc dl_bucket_find_finished(const struct dl_bucket *bucket, const struct dl_spec *spec, char folder[PATH_MAX],
+                                   struct dl_err *err)
+{
+    struct dl_buf listing;
+    dl_buf_init(&listing, FINAL_LISTING_BYTES_MAX);
+    enum dl_rc rc = dl_bucket_list(bucket, FINAL, &listing, err);
+    bool is_found = false;
+    char *rest = listing.size > 0 ? listing.data : NULL;
+    for (const char *name; rc == DL_OK && !is_found && (name = strsep(&rest, "\n")) != NULL;) {
+        bool is_nested = fnmatch(DL_EXPORT_SUBFOLDER "[0-9]*/" DL_EXPORT_LABEL, name, FNM_PATHNAME) == 0;
+        if (is_nested || strcmp(name, DL_EXPORT_LABEL) == 0) {
+            struct dl_export_label label = {0};
+            snprintf(folder, PATH_MAX, FINAL "%s%.*s", is_nested ? "/" : "", is_nested ? (int)strcspn(name, "/") : 0,
+                     name);
+            rc = read_label(bucket, folder, &label, err);
+            is_found = label.is_finished && !dl_spec_raises_budget(spec, label.token_budget, label.round_budget);
+        }
+    }
+    dl_buf_release(&listing);
+    return rc == DL_OK && !is_found ? DL_AGAIN : rc;
+}
+
 /* Describes what final/ holds. An empty folder counts as `run`'s, and weights without a label as finished. */
 static enum dl_rc inspect_final(const struct dl_bucket *bucket, const char *listing, uint64_t run,
                                 struct dl_export_label *found, struct dl_err *err)
@@ -313,14 +353,9 @@ static enum dl_rc inspect_final(const struct dl_bucket *bucket, const char *list
     while ((listing = next_file(listing, name)) != NULL) {
         has_weights = has_weights || dl_export_is_weights(name);
     }
-    struct dl_buf text;
-    dl_buf_init(&text, DL_EXPORT_LABEL_BYTES_MAX);
-    enum dl_rc rc = dl_bucket_read(bucket, FINAL "/" DL_EXPORT_LABEL, &text, err);
-    if (text.size == 0 || !dl_export_label_parse(text.data, found)) {
-        *found = (struct dl_export_label){.run = has_weights ? UINT64_MAX : run, .is_finished = true};
-    }
+    *found = (struct dl_export_label){.run = has_weights ? UINT64_MAX : run, .is_finished = true};
+    enum dl_rc rc = read_label(bucket, FINAL, found, err);
     found->is_finished = found->is_finished && has_weights;
-    dl_buf_release(&text);
     return rc;
 }
 
@@ -342,6 +377,20 @@ static enum dl_rc move_aside(const struct dl_bucket *bucket, const char *listing
         rc = strcmp(name, DL_EXPORT_LABEL) != 0 ? move_to_subfolder(bucket, name, run, err) : DL_OK;
     }
     return rc == DL_OK ? move_to_subfolder(bucket, DL_EXPORT_LABEL, run, err) : rc;
+}
+
+/* Appends the subfolder to `path` if the bucket has finished weights there. */
+static enum dl_rc spare_finished(const struct dl_bucket *bucket, char path[FINAL_PATH_MAX], bool *is_subfolder,
+                                 struct dl_err *err)
+{
+    struct dl_export_label found = {0};
+    enum dl_rc rc = read_label(bucket, path, &found, err);
+    if (rc == DL_OK && found.is_finished) {
+        size_t used = strlen(path);
+        snprintf(path + used, FINAL_PATH_MAX - used, "/" DL_EXPORT_UNFINISHED);
+        *is_subfolder = true;
+    }
+    return rc;
 }
 
 static enum dl_rc make_room(const struct dl_bucket *bucket, uint64_t run, bool *is_subfolder, struct dl_err *err)
@@ -406,14 +455,35 @@ static enum dl_rc retire_listed(const struct dl_bucket *bucket, const char *fold
     return rc;
 }
 
+/* Names the run of the files that follow. A label that is there stays until they are complete. */
+static enum dl_rc upload_draft_label(const struct dl_bucket *bucket, const char *folder, const char *to,
+                                     struct dl_err *err)
+{
+    char draft[PATH_MAX];
+    struct location from;
+    struct dl_export_label label;
+    if (!dl_export_label_read(folder, &label)) {
+        return DL_OK;
+    }
+    label.tokens = 0;
+    label.is_finished = false;
+    enum dl_rc rc = dl_folder_reset(dl_path_join(folder, ".diloco-label", draft), err);
+    rc = rc == DL_OK ? dl_export_label_write(draft, &label, err) : rc;
+    const char *const words[] = {"copy", "--ignore-existing", local(draft, "", &from), to, NULL};
+    rc = rc == DL_OK ? dl_rclone_run(bucket, words, REQUEST_NS, NULL, err) : rc;
+    dl_folder_remove(draft);
+    return rc;
+}
+
 static enum dl_rc upload_model(const struct dl_bucket *bucket, const char *folder, const char *path, struct dl_err *err)
 {
     struct location source, target;
     const char *from = local(folder, "", &source), *to = remote(bucket, path, &target);
-    const char *const label[] = {"copy", ("--include=/" DL_EXPORT_LABEL), from, to, NULL};
+    const char *const label[] = {"copy", "--ignore-times", ("--include=/" DL_EXPORT_LABEL), from, to, NULL};
     const char *const parts[] = {"copy",
                                  "--exclude=" MODEL_FILE,
                                  "--exclude=" MODEL_INDEX,
+                                 "--exclude=/" DL_EXPORT_LABEL,
                                  "--exclude=/lost+found/**",
                                  "--exclude=/" DL_ARTIFACTS_FOLDER "/**",
                                  "--exclude=/" DL_EXPORT_SUBFOLDER "*/**",
@@ -423,14 +493,15 @@ static enum dl_rc upload_model(const struct dl_bucket *bucket, const char *folde
     const char *const entry[] = {"copy", "--include", MODEL_FILE, "--include", MODEL_INDEX, from, to, NULL};
     /* The index of an earlier upload would name a mix of old and new files. */
     enum dl_rc rc = dl_bucket_delete(bucket, path, MODEL_INDEX, err);
-    rc = rc == DL_OK ? dl_rclone_run(bucket, label, REQUEST_NS, NULL, err) : rc;
+    rc = rc == DL_OK ? upload_draft_label(bucket, folder, to, err) : rc;
     rc = rc == DL_OK ? retire_listed(bucket, folder, path, DL_EXPORT_FILES_LIST, next_exported, err) : rc;
     rc = rc == DL_OK
              ? retire_listed(bucket, folder, path, DL_EXPORT_SAVED_WEIGHTS_LIST, dl_export_next_saved_weights, err)
              : rc;
     rc = rc == DL_OK ? upload_small_files(bucket, from, to, err) : rc;
     rc = rc == DL_OK ? dl_rclone_run(bucket, parts, TRANSFER_NS, NULL, err) : rc;
-    return rc == DL_OK ? dl_rclone_run(bucket, entry, TRANSFER_NS, NULL, err) : rc;
+    rc = rc == DL_OK ? dl_rclone_run(bucket, entry, TRANSFER_NS, NULL, err) : rc;
+    return rc == DL_OK ? dl_rclone_run(bucket, label, REQUEST_NS, NULL, err) : rc;
 }
 
 /* The index goes last, so that an interrupted upload still knows which files an earlier one put there. */
@@ -457,9 +528,9 @@ static enum dl_rc upload_artifacts(const struct dl_bucket *bucket, const char *e
 enum dl_rc dl_bucket_upload_final(const struct dl_spec *spec, const char *folder, struct dl_bucket_final *out,
                                   struct dl_err *err)
 {
-    char subfolder[DL_EXPORT_SUBFOLDER_MAX], path[sizeof FINAL + DL_EXPORT_SUBFOLDER_MAX] = FINAL;
+    char subfolder[DL_EXPORT_SUBFOLDER_MAX], path[FINAL_PATH_MAX] = FINAL;
     struct dl_bucket bucket;
-    struct dl_export_label label;
+    struct dl_export_label label = {0};
     uint64_t run = dl_export_label_read(folder, &label) ? label.run : 0;
     enum dl_rc rc = dl_bucket_init_job(&bucket, spec, err);
     if (rc != DL_OK) {
@@ -469,6 +540,7 @@ enum dl_rc dl_bucket_upload_final(const struct dl_spec *spec, const char *folder
     if (rc == DL_OK && out->is_subfolder) {
         snprintf(path, sizeof path, FINAL "/%s", dl_export_subfolder(run, subfolder));
     }
+    rc = rc == DL_OK && !label.is_finished ? spare_finished(&bucket, path, &out->is_subfolder, err) : rc;
     snprintf(out->url, sizeof out->url, "%s/%s", bucket.url, path);
     rc = rc == DL_OK ? upload_model(&bucket, folder, path, err) : rc;
     /* They come second, so that a file which the bucket refuses does not keep the weights out. */

@@ -5,6 +5,8 @@
 #ifndef DL_COMMON_BUCKET_BUCKET_H
 #define DL_COMMON_BUCKET_BUCKET_H
 
+#include <limits.h>
+
 #include "common/buf.h"
 #include "common/spec/spec.h"
 
@@ -76,5 +78,10 @@ DL_MUST_CHECK enum dl_rc dl_bucket_upload_final(const struct dl_spec *spec, cons
 /* Downloads the model that the bucket's URL itself names: a .safetensors file or a folder in Hugging Face layout. */
 DL_MUST_CHECK enum dl_rc dl_bucket_download_model(const struct dl_bucket *bucket, const char *folder,
                                                   struct dl_err *err);
+
+/* Looks for a finished export that has had at least the spec's budget, and returns its `folder` in the bucket.
+ * DL_AGAIN: there is none. */
+DL_MUST_CHECK enum dl_rc dl_bucket_find_finished(const struct dl_bucket *bucket, const struct dl_spec *spec,
+                                                 char folder[PATH_MAX], struct dl_err *err);
 
 #endif

@@ -232,6 +232,10 @@ static enum dl_rc check_learners(struct dl_spec *spec, bool has_replicas, struct
     if (rc != DL_OK) {
         return rc;
     }
+    if (l->replicas > DL_SPEC_LEARNERS_MAX) {
+        return dl_err_set(err, DL_EINVAL, "spec.learners: the pools have %u replicas, and a job can have at most %d",
+                          l->replicas, DL_SPEC_LEARNERS_MAX);
+    }
     if (l->min > l->replicas || l->replicas > l->max) {
         bool is_low = l->replicas < l->min;
         return dl_err_set(err, DL_EINVAL,

@@ -212,7 +212,7 @@ struct dl_pool_spec {
 
 enum dl_update_strategy { DL_UPDATE_AUTO, DL_UPDATE_ROLLING, DL_UPDATE_ON_DELETE };
 
-#define DL_AFTER_TRAINING_SECONDS 600 /* The default. */
+#define DL_AFTER_TRAINING_SECONDS 10800 /* The default: the time after which a busy learner counts as hung. */
 
 struct dl_learners_spec {
     uint32_t min, max, replicas;
@@ -359,5 +359,13 @@ struct dl_warmup {
 void dl_warmup_plan(const struct dl_sync_spec *sync, uint32_t steps, struct dl_warmup *out);
 uint64_t dl_warmup_end(const struct dl_warmup *plan);   /* Steps in all. */
 uint64_t dl_warmup_syncs(const struct dl_warmup *plan); /* Counts a sync of all fragments as one. */
+
+/* Whether the spec asks for more training than these budgets allowed. A budget of 0 is no limit. */
+static inline bool dl_spec_raises_budget(const struct dl_spec *spec, uint64_t tokens, uint64_t rounds)
+{
+    const struct dl_training_spec *now = &spec->training;
+    return (tokens != 0 && (now->token_budget == 0 || now->token_budget > tokens)) ||
+           (rounds != 0 && (now->round_budget == 0 || now->round_budget > rounds));
+}
 
 #endif

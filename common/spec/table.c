@@ -322,9 +322,9 @@ const struct dl_field dl_spec_fields[] = {
     ENUM("learners.updateStrategy", learners.update_strategy, updates, "Auto", DL_FIELD_ADDED,
          "How an edited template reaches running learners on Kubernetes. RollingUpdate: they are replaced a few at a "
          "time. OnDelete: only new pods get it. Auto: RollingUpdate."),
-    U32("learners.afterTrainingSeconds", learners.after_training_seconds, "600", 1, 604800, DL_FIELD_ADDED,
-        "How long your scripts may keep running once the budget is used, to save, evaluate or upload. A script that "
-        "takes longer is stopped and reported."),
+    U32("learners.afterTrainingSeconds", learners.after_training_seconds, "10800", 1, 604800, DL_FIELD_ADDED,
+        "The longest that a script may work after training, to save, evaluate or upload. Hang detection ends an idle "
+        "one sooner. If the main learner's script is stopped, the job fails after its export."),
 };
 const size_t dl_spec_field_count = DL_COUNT_OF(dl_spec_fields);
 

@@ -45,6 +45,7 @@ static void create_pod(struct turn *t, uint32_t index, const struct op_pod *cons
     const struct op_render render = {.spec = t->spec,
                                      .job_uid = job->uid,
                                      .options = &t->c->options.render,
+                                     .has_succeeded = t->plan.phase == OP_JOB_SUCCEEDED,
                                      .claim = op_failover_term(job->failover_core, index).fallback,
                                      .range_violations =
                                          job->record.job.syncer_violations | job->sizing->export_violations};
@@ -133,7 +134,9 @@ void op_export_remove(struct turn *t)
 
 void op_export_before_end(struct turn *t)
 {
-    if (t->job->guest != NULL || (t->plan.phase != OP_JOB_SUCCEEDED && t->plan.phase != OP_JOB_STOPPED)) {
+    bool has_weights = t->plan.phase == OP_JOB_SUCCEEDED || t->plan.phase == OP_JOB_STOPPED ||
+                       (t->plan.phase == OP_JOB_FAILED && t->plan.reason == OP_REASON_SCRIPT_FAILED);
+    if (t->job->guest != NULL || !has_weights) {
         op_export_remove(t);
     } else if (!op_export_advance(t)) {
         t->plan.phase = OP_JOB_FINISHING;

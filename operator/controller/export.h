@@ -15,7 +15,7 @@ struct op_job_export {
  * the volumes of an untrained job empty. */
 bool op_export_advance(struct turn *t);
 void op_export_remove(struct turn *t);
-/* Holds a job that the planner has ended as Succeeded or Stopped in Finishing until its weights are exported. */
+/* Holds a job that the planner has ended in Finishing until its weights are exported, unless training failed. */
 void op_export_before_end(struct turn *t);
 /* Call when a job goes on after its end. */
 void op_export_forget(struct op_job *job);

@@ -158,6 +158,7 @@ static void take_shard(struct op_controller *c, struct op_job *job, uint32_t sha
     own->kept_digest = view->keeps_checkpoints ? digest_of_kept(view->kept_checkpoints) : 0;
     memcpy(own->lost_checkpoint, view->lost_checkpoint, sizeof own->lost_checkpoint);
     own->tokens = view->tokens;
+    own->main = op_final_main_of(view);
     own->is_finishing = view->phase >= DL_STATUS_FINISHING;
     if (shard == 0) {
         if (view->keeping.phase == DL_KEEPING_FAILED && job->progress->keeping.phase != DL_KEEPING_FAILED) {
@@ -342,6 +343,7 @@ void op_progress_read(struct op_job *job, const struct op_bucket *bucket, int64_
     *out = (struct op_progress){.result = DL_STOP_SUCCEEDED,
                                 .fragments = job->progress->fragments,
                                 .heard_ns = job->progress->heard_ns,
+                                .main = job->progress->shards[0].main,
                                 .keeping = job->progress->keeping,
                                 .is_keeping_unknown = awaits_first_answer(job, bucket)};
     bool has_state = job->progress->has_started_syncers && job->has_bucket;

@@ -25,7 +25,8 @@ struct op_shard { /* One syncer, as it was last heard. */
     uint64_t kept_digest;                     /* The same for the checkpoints that it keeps. */
     char lost_checkpoint[DL_STATUS_WORD_MAX]; /* One of those that it no longer has; empty: none. */
     uint64_t final_round;                     /* From its termination message; 0: unknown. */
-    enum dl_final_upload upload;              /* For a job with a bucket; DL_FINAL_UPLOAD_NONE: not heard yet. */
+    struct op_final_main main;
+    enum dl_final_upload upload; /* For a job with a bucket; DL_FINAL_UPLOAD_NONE: not heard yet. */
 };
 
 /* Gets each answer to a poll. `view` NULL: the pod of this uid gave no status. */

@@ -162,7 +162,7 @@ uint32_t op_facts_list_flaws(const struct op_facts *facts, char out[OP_FACTS_FLA
                  __builtin_ctzll(plan->absent_shards), checkpoint[0] != 0 ? "; all shards have checkpoint " : "",
                  checkpoint);
     }
-    if (plan->phase == OP_JOB_SUCCEEDED && plan->unfinished[0] != 0) {
+    if ((plan->phase == OP_JOB_SUCCEEDED || plan->reason == OP_REASON_SCRIPT_FAILED) && plan->unfinished[0] != 0) {
         snprintf(out[count++], OP_CONDITION_MESSAGE_MAX, "%s", plan->unfinished);
     }
     if (facts->flaws != NULL && facts->flaws->missed_data[0] != 0) {
@@ -479,8 +479,9 @@ static void update_error(const struct op_facts *facts, struct op_outcome *outcom
                        (facts->crash != NULL && is_backoff_of(facts->crash, outcome));
     if (outcome->has_failed && (plan->reason == OP_REASON_SYNCER_FAILED || plan->reason == OP_REASON_TIMED_OUT)) {
         error = facts->syncer_error;
-    } else if (outcome->has_failed ? plan->reason != OP_REASON_DEADLINE_EXCEEDED
-                                   : outcome->is_degraded && is_crashing) {
+    } else if (outcome->has_failed
+                   ? plan->reason != OP_REASON_DEADLINE_EXCEEDED && plan->reason != OP_REASON_EXPORT_FAILED
+                   : outcome->is_degraded && is_crashing) {
         error = facts->crash;
         output = facts->crash_output;
     }

@@ -7,6 +7,7 @@
 #include "common/exit_codes.h"
 #include "common/mem.h"
 #include "common/spec/job_names.h"
+#include "common/status/status.h"
 
 #define SECOND INT64_C(1000000000)
 
@@ -54,6 +55,8 @@ static const char *const reason_names[OP_REASON_COUNT] = {
     "EvaluatorNeedsRoom",
     "OtherJobNeedsQuota",
     "NothingToEvaluate",
+    "ScriptFailed",
+    "ExportFailed",
 };
 const char *const op_edit_work_names[] = {"none", "merged", "rolledBack", NULL};
 const char *const op_halt_names[] = {"none", "invalid", "fails", "absent", "refused", "loss", NULL};
@@ -101,6 +104,20 @@ bool op_end_is_crash(enum op_end end, int code)
     case OP_END_DELETED: return false;
     }
     return true;
+}
+
+struct op_final_main op_final_main_of(const struct dl_job_status *first_shard)
+{
+    /* Syncers of 0.8.0 neither name their release nor pass the role on. */
+    bool has_ended = first_shard->result != DL_STATUS_RESULT_NONE;
+    struct op_final_main found = {.passes_on = has_ended && first_shard->version[0] != 0};
+    for (uint32_t i = 0; has_ended && i < first_shard->learner_count; i++) {
+        if (first_shard->learners[i].is_main) {
+            found.learner = first_shard->learners[i].learner + 1;
+            found.is_remote = first_shard->learners[i].is_remote;
+        }
+    }
+    return found;
 }
 
 uint32_t op_wanted_pool_index(const struct op_wanted *wanted, const char *name)

@@ -58,6 +58,8 @@
  *                (outage.h), resizes, scale-downs and a suspension wait for those that have joined.
  *   End          The syncers report that the job has ended. Then nothing is started any more; everything is given
  *                `finish_ns` to end by itself, then asked, then killed.
+ *   Script       After training, scripts get `linger_ns`. The job succeeds only if the main learner's exits with 0, and
+ *                that learner alone is started again after a disruption (plan_script.h).
  *
  * Pure: no I/O, no clock. Owned by one thread. */
 #ifndef OP_RECONCILE_PLAN_H
@@ -312,6 +314,8 @@ struct op_wanted {
     bool holds_work;        /* They have trained without a syncer, and that is not merged yet. */
     bool is_budget_spent;   /* No syncer is heard, and the learners must have used the budget by now. */
     bool is_status_stale;   /* What the syncers said of the learners may no longer be true. */
+    /* The script has finished before this planner's time. The caller clears this if the job has more to train. */
+    bool has_script_finished;
     enum op_stop_wish wish;
     uint64_t incarnation_base; /* First incarnations are above it: an earlier planner may have given the lower ones. */
     /* Nodes added, freed or removed so far. A change ends the backoff of scavenging pools. */
@@ -348,12 +352,21 @@ static inline bool op_wanted_has_proven(const struct op_wanted *wanted, uint32_t
     return wanted->rolls && pool < wanted->pool_count && wanted->pools[pool].has_proven;
 }
 
+struct op_final_main { /* The main learner of a job that has ended. */
+    uint32_t learner;  /* Its id plus 1; 0: there is none, or the job has not ended. */
+    bool is_remote;
+    bool passes_on; /* The syncers give the role to its successor, or to the first learner if there is none. */
+};
+struct dl_job_status;
+struct op_final_main op_final_main_of(const struct dl_job_status *first_shard);
+
 /* What the syncers say of the job as a whole. */
 struct op_progress {
     bool finishing;              /* The budget is reached: learners are not replaced any more. */
     int result;                  /* enum dl_stop_result once the job has ended, else -1. */
     bool succeeded;              /* Some shard has ended with success: so will the others, once they are told. */
     enum dl_final_upload upload; /* The shards' states combined. */
+    struct op_final_main main;
     struct dl_keeping keeping;
     bool is_keeping_unknown; /* The syncers may keep artifacts, and their first answer is still to come. */
     bool stopped;            /* Some shard has ended on request. */
@@ -391,6 +404,8 @@ enum op_reason {
     OP_REASON_EVALUATOR_NEEDS_ROOM,
     OP_REASON_OTHER_JOB_NEEDS_QUOTA,
     OP_REASON_NOTHING_TO_EVALUATE,
+    OP_REASON_SCRIPT_FAILED, /* Training is complete, but the main learner's script did not finish. */
+    OP_REASON_EXPORT_FAILED, /* Only `diloco run` ends so. The operator keeps trying. */
     OP_REASON_COUNT
 };
 const char *op_reason_name(enum op_reason reason); /* "ScaleDown", ...: for conditions and events. */

@@ -159,6 +159,11 @@ void op_planner_complete_end(struct op_planner *planner)
         planner->ending.outcome = was_killed ? OP_JOB_STOPPED : OP_JOB_FAILED;
         planner->ending.reason = was_killed ? OP_REASON_STOP_REQUESTED : OP_REASON_EVALUATOR_FAILED;
     }
+    bool was_stopped = planner->script.state == OP_SCRIPT_STOPPED;
+    if (planner->ending.outcome == OP_JOB_SUCCEEDED && (was_stopped || planner->script.state == OP_SCRIPT_FAILED)) {
+        planner->ending.outcome = was_stopped ? OP_JOB_STOPPED : OP_JOB_FAILED;
+        planner->ending.reason = was_stopped ? OP_REASON_STOP_REQUESTED : OP_REASON_SCRIPT_FAILED;
+    }
 }
 
 bool op_planner_is_after_training(const struct op_planner *planner)
@@ -176,4 +181,9 @@ void op_planner_note_unfinished(struct op_planner *planner, struct op_slot *slot
         slot->unfinished == OP_UNFINISHED_NOT) {
         slot->unfinished = is_late ? OP_UNFINISHED_LATE : OP_UNFINISHED_FAILED;
     }
+}
+
+void op_planner_forget_unfinished(struct op_slot *slot)
+{
+    slot->unfinished = OP_UNFINISHED_NOT;
 }

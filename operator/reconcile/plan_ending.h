@@ -19,5 +19,7 @@ bool op_planner_is_last(const struct op_planner *planner);
 bool op_planner_is_after_training(const struct op_planner *planner);
 /* Records that the slot's script ends before it is done, if that happens after training. */
 void op_planner_note_unfinished(struct op_planner *planner, struct op_slot *slot, bool is_late);
+/* Call when the slot's script gets another attempt. */
+void op_planner_forget_unfinished(struct op_slot *slot);
 
 #endif

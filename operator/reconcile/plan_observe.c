@@ -77,6 +77,7 @@ static void count_end(struct op_planner *planner, struct op_slot *slot, const st
     op_slot_on_end(slot);
     op_backoff_on_stopped(slot, is_failed_start ? ended : NULL);
     slot->seen.last_code = end == OP_END_EXIT || end == OP_END_SIGNAL ? code : -1;
+    slot->seen.has_crashed = op_end_is_crash(end, code);
     slot->seen.ended_ns = planner->now_ns;
     slot->seen.heard_ns = planner->progress->heard_ns;
     if (end != OP_END_EXIT || code != DL_EXIT_OK) {
@@ -110,6 +111,7 @@ static void count_restarts(struct op_planner *planner, struct op_slot *slot, con
     }
     uint32_t more = instance->restarts - slot->seen.restarts;
     slot->seen.restarts = instance->restarts;
+    slot->seen.has_crashed = op_end_is_crash(instance->end, instance->code);
     op_backoff_on_stopped(slot, NULL);
     op_planner_note_unfinished(planner, slot, false);
     bool is_script = slot->kind == OP_EVALUATOR && op_wanted_runs_scripts(planner->wanted);

@@ -153,6 +153,11 @@ void op_planner_report(struct op_planner *planner, struct op_plan *plan)
         plan->phase = planner->ending.is_over ? planner->ending.outcome : OP_JOB_FINISHING;
         plan->reason = planner->ending.reason;
         snprintf(plan->message, sizeof plan->message, "%s", op_reason_name(planner->ending.reason));
+        if (plan->reason == OP_REASON_SCRIPT_FAILED) {
+            snprintf(plan->message, sizeof plan->message,
+                     "training is complete, but the script of the main learner %u did not finish",
+                     planner->script.main - 1);
+        }
     } else if (planner->wanted->suspend) {
         bool has_syncers = !planner->wanted->keeps_syncers && op_slots_up(planner->syncers, planner->syncer_count) > 0;
         plan->phase = has_syncers || !plan->is_drained ? OP_JOB_SUSPENDING : OP_JOB_SUSPENDED;

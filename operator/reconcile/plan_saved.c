@@ -49,6 +49,13 @@ static const struct dl_record_field size_record = DL_TABLE(
     DL_VALUE("proven", proven), DL_VALUE("excluded", excluded), DL_VALUE("exclusions", exclusions),
     DL_VALUE("until", until_ns));
 #undef DL_RECORD
+
+static const char *const script_states[] = {"open", "finished", "failed", "stopped", NULL};
+#define DL_RECORD struct op_script
+static const struct dl_record_field script_record = DL_TABLE(
+    DL_TYPED("state", state, ENUM, .names = script_states), DL_VALUE("main", main), DL_VALUE("canRejoin", can_rejoin),
+    DL_VALUE("restarts", restarts), DL_VALUE("restarted", restarted_ns));
+#undef DL_RECORD
 /* clang-format on */
 
 /* A renamed pool looks like a new one. Unless it inherits the count, all its scavenged learners are stopped at once. */
@@ -246,6 +253,7 @@ void op_planner_save(const struct op_planner *planner, const struct op_wanted *w
         dl_json_put_bool(out, "askSyncers", planner->ending.ask_syncers);
         dl_json_put_bool(out, "atOnce", planner->ending.at_once);
         dl_json_put_u64(out, "missedBy", planner->ending.missed_by);
+        dl_record_put_object(&script_record, "script", &planner->script, DL_FORM_JOB, out);
         dl_json_object_end(out);
     }
 }
@@ -299,6 +307,10 @@ static void restore_ending(struct op_planner *planner, const cJSON *ending)
             planner->ending.ask_syncers = dl_json_bool(ending, "askSyncers", false);
             planner->ending.at_once = dl_json_bool(ending, "atOnce", false);
             planner->ending.missed_by = dl_json_u64(ending, "missedBy", 0);
+            planner->script.state = OP_SCRIPT_FINISHED; /* Operators up to 0.8.0 did not follow it. */
+            if (cJSON_HasObjectItem(ending, "script")) {
+                dl_record_parse(&script_record, dl_json_member(ending, "script"), &planner->script);
+            }
         }
     }
 }

@@ -5,6 +5,7 @@
 #include "operator/reconcile/plan_changes.h"
 #include "operator/reconcile/plan_ending.h"
 #include "operator/reconcile/plan_keeping.h"
+#include "operator/reconcile/plan_script.h"
 #include "operator/reconcile/plan_slot.h"
 
 #define SECOND INT64_C(1000000000)
@@ -44,10 +45,8 @@ void op_planner_ask_or_kill(struct op_planner *planner, const struct op_slot *sl
 /* When learners are asked to leave a job that has ended. By then they have heard of the end. */
 static int64_t learners_end_ns(const struct op_planner *planner, bool has_syncers, int64_t ask_ns)
 {
-    const struct op_limits *limits = &planner->wanted->limits;
     if (op_wanted_runs_scripts(planner->wanted) && !planner->ending.at_once) {
-        bool has_succeeded = planner->ending.outcome == OP_JOB_SUCCEEDED;
-        return has_succeeded ? planner->ending.since_ns + DL_MAX(limits->linger_ns, limits->finish_ns) : ask_ns;
+        return planner->ending.outcome == OP_JOB_SUCCEEDED ? op_script_due_ns(planner) : ask_ns;
     }
     return has_syncers ? ask_ns : DL_MIN(ask_ns, planner->ending.since_ns + ORPHANED_LEARNERS_NS);
 }
@@ -93,7 +92,10 @@ static void stop_worker(struct op_planner *planner, struct op_slot *slot, bool i
     }
     bool is_late = planner->now_ns >= due_ns;
     if (is_late && !is_idle && slot->seen.current != NULL && slot->seen.current->state == OP_RUNNING) {
-        op_planner_note_unfinished(planner, slot, true);
+        op_planner_note_unfinished(planner, slot, planner->wanted->wish == OP_WISH_NONE);
+    }
+    if ((is_late || planner->wanted->wish == OP_WISH_KILL) && op_script_runs_in(planner, slot)) {
+        op_script_on_stop(planner);
     }
     if (is_late || is_idle) {
         op_planner_ask_or_kill(planner, slot, planner->ending.reason);
@@ -128,7 +130,7 @@ void op_planner_tear_down(struct op_planner *planner)
     uint32_t syncers = op_slots_up(planner->syncers, planner->syncer_count);
     uint32_t learners = op_slots_up(planner->learners, planner->learner_count);
     bool evaluator = op_slot_is_up(&planner->evaluator);
-    if (syncers + learners == 0 && !evaluator) {
+    if (syncers + learners == 0 && !evaluator && !op_script_is_awaited(planner)) {
         op_planner_complete_end(planner);
         return;
     }
@@ -143,13 +145,16 @@ void op_planner_tear_down(struct op_planner *planner)
          * program: it would wait for syncers that are gone. After a success it gets some time all the same: it may
          * have come and taken the final parameters before anybody saw it connected. */
         struct op_slot *slot = &planner->learners[i];
-        bool has_time = planner->ending.outcome == OP_JOB_SUCCEEDED && planner->now_ns < ask_ns;
+        bool is_done = i + 1 == planner->script.main && planner->script.state != OP_SCRIPT_OPEN;
+        bool has_time = op_script_runs_in(planner, slot) ||
+                        (planner->ending.outcome == OP_JOB_SUCCEEDED && planner->now_ns < ask_ns && !is_done);
         bool is_too_late = syncers == 0 || serves_scripts(planner) || planner->progress->result >= 0;
         bool is_idle = op_slot_is(slot, OP_SLOT_FINISHED) || (slot->life.is_new && is_too_late && !has_time);
         stop_worker(planner, slot, is_idle, ask_learners_ns);
     }
     stop_worker(planner, &planner->evaluator, is_evaluator_idle(planner), DL_MAX(ask_ns, ask_learners_ns));
     bool is_syncers_turn = (learners == 0 && !evaluator) || (planner->now_ns >= ask_ns && !serves_scripts(planner));
+    is_syncers_turn = is_syncers_turn && !(op_script_is_awaited(planner) && planner->script.can_rejoin);
     bool has_result = planner->progress->result >= 0; /* Before that, the last rounds are still to be merged. */
     if (is_syncers_turn && !planner->ending.at_once && !kill && (has_result || planner->now_ns < ask_ns)) {
         is_syncers_turn = !waits_for_upload(planner, has_result);

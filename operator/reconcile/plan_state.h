@@ -39,6 +39,7 @@ struct op_slot_seen {
     uint32_t alive;    /* Observed instances of any incarnation that are pending, starting, running or terminating. */
     uint32_t restarts; /* Restarts in place of the newest incarnation that have been dealt with. */
     int last_code;     /* Exit code of the last end; -1 for a disruption. */
+    bool has_crashed;  /* The last end, also one in place, was the program's own fault. */
     int64_t ended_ns;  /* When that end was observed; 0: this planner has seen none. */
     int64_t heard_ns;  /* As in op_progress, at that time. */
 };
@@ -223,6 +224,16 @@ struct op_ending {
     bool had_remote;    /* Invited learners have joined. They may be cut off now and return later. */
 };
 
+enum op_script_state { OP_SCRIPT_OPEN, OP_SCRIPT_FINISHED, OP_SCRIPT_FAILED, OP_SCRIPT_STOPPED /* On request. */ };
+
+struct op_script { /* The main learner's script after training. */
+    enum op_script_state state;
+    uint32_t main;   /* The learner's id plus 1; 0: unknown. */
+    bool can_rejoin; /* As `passes_on` in op_final_main. */
+    uint32_t restarts;
+    int64_t restarted_ns;
+};
+
 struct op_waiting {
     int64_t since_ns; /* Since when the job has used its budget and lacks a syncer; 0: that is not so. */
     uint32_t main;    /* The id of the last known main learner, plus 1. The syncer that named it may be gone. */
@@ -267,6 +278,7 @@ struct op_planner {
     struct op_yield yield;                                /* plan_yield */
     struct op_evaluation evaluation;                      /* plan_evaluator */
     struct op_ending ending;                              /* plan_ending */
+    struct op_script script;                              /* plan_script */
     struct op_keeping keeping;                            /* plan_keeping */
     struct op_naming naming;                              /* plan_keeping */
     struct op_upload upload;                              /* plan_shutdown */

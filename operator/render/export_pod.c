@@ -4,6 +4,7 @@
 #include <inttypes.h>
 #include <string.h>
 
+#include "common/env.h"
 #include "common/mem.h"
 #include "operator/reconcile/admission.h"
 #include "operator/render/architecture.h"
@@ -121,6 +122,9 @@ static void make_writer(const struct op_render *render, const struct op_pod *con
     remove_mounts(container, "state");
     op_render_output(render->spec->name, spec, container, false);
     add_option(container, "--out", OP_OUTPUT_PATH);
+    if (render->has_succeeded) {
+        op_render_variable(container, DL_ENV_EXPORT_FINISHED, "1", NULL);
+    }
     for (uint32_t s = 0; s < render->spec->syncer.shards; s++) {
         const char *address = readers[s]->address;
         snprintf(text, sizeof text, strchr(address, ':') != NULL ? "[%s]:%d" : "%s:%d", address, OP_EXPORT_PORT);

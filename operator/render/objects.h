@@ -83,6 +83,7 @@ struct op_render {
     const struct op_pod *first_kept;  /* For a learner's pod: its rank 0, if that stays from an earlier incarnation. */
     const struct op_guest *guest;     /* For OP_OWNED_SPEC and learners of a job with an invitation; otherwise NULL. */
     uint32_t claim;                   /* For the reader of an export: the number of its shard's claim. */
+    bool has_succeeded;               /* For the writer of an export: the weights are finished. */
     bool has_trained;                 /* For OP_OWNED_SPEC: a round has been merged. */
     bool is_provisional;              /* For OP_OWNED_SPEC: the syncers may still be replaced. */
     uint32_t range_violations;        /* What a LimitRange has objected to in such pods (admission.h). */

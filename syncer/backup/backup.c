@@ -95,11 +95,16 @@ bool sy_backup_is_lost(const struct sy_backup *backup)
     return marker != NULL && is_missing(backup, "tape.db") && access(marker, F_OK) == 0;
 }
 
-enum dl_rc sy_backup_restore(struct sy_backup *backup, struct dl_err *err)
+static enum dl_rc restore(struct sy_backup *backup, bool is_new_job, struct dl_err *err)
 {
-    enum dl_rc rc = backup->has_bucket ? sy_restore(&backup->archive, &backup->restored, err) : DL_OK;
+    enum dl_rc rc = backup->has_bucket ? sy_restore(&backup->archive, is_new_job, &backup->restored, err) : DL_OK;
     backup->refusal = rc != DL_OK ? DL_RESULT_RESTORE_FAILED : NULL;
     return rc;
+}
+
+enum dl_rc sy_backup_restore(struct sy_backup *backup, struct dl_err *err)
+{
+    return restore(backup, false, err);
 }
 
 static bool is_provisional(const struct sy_backup *backup)
@@ -128,7 +133,7 @@ enum dl_rc sy_backup_prepare(struct sy_backup *backup, struct dl_err *err)
         backup->refusal = rc == DL_AGAIN ? DL_RESULT_NEEDS_SIZING : DL_RESULT_RESTORE_FAILED;
         return err->rc;
     }
-    rc = sy_backup_restore(backup, err);
+    rc = restore(backup, !sy_backup_is_lost(backup), err);
     bool is_empty = rc == DL_OK && backup->restored == 0;
     bool is_lost = is_empty && sy_backup_is_lost(backup);
     if (is_lost && !options->spec->syncer.allow_empty) {

@@ -155,6 +155,8 @@ uint64_t sy_catalog_mark(struct sy_catalog *catalog, struct sy_known *known)
         known->items[i].is_in_bucket = false;
     }
     for (struct sy_catalog_entry *entry = catalog->entries; entry < catalog->entries + catalog->count; entry++) {
+        const struct sy_known_checkpoint *local = sy_known_find(known, entry->id);
+        entry->is_named = local != NULL && local->is_local && local->name[0] != 0;
         if (!entry->is_in_lineage || !sy_catalog_is_complete(catalog, entry) ||
             sy_retention_is_removed(&known->retention, entry->id)) {
             continue;
@@ -182,7 +184,7 @@ uint64_t sy_catalog_expired(const struct sy_catalog *catalog, const struct sy_re
             continue;
         }
         if (!sy_catalog_is_complete(catalog, entry)) {
-            partial = complete > 0 ? entry->id : partial;
+            partial = complete > 0 && !entry->is_named ? entry->id : partial;
             continue;
         }
         bool is_newest = complete++ == 0;
@@ -254,4 +256,22 @@ enum sy_catalog_step sy_catalog_next(const struct sy_catalog *catalog, const uin
     }
     /* Checkpoints reach a shard in order, so one that is newer than all of its own may still come. */
     return newest > open->id ? SY_CATALOG_SKIP : SY_CATALOG_IDLE;
+}
+
+uint64_t sy_catalog_missing(const struct sy_catalog *catalog, const struct sy_known *known)
+{
+    for (const struct sy_known_checkpoint *one = known->items; one < known->items + known->count; one++) {
+        const struct sy_catalog_entry *entry = catalog->entries, *end = entry + catalog->count;
+        while (entry < end && entry->id != one->id) {
+            entry++;
+        }
+        bool is_open = entry < end && !entry->is_skipped && !is_of_other_job(catalog, entry) &&
+                       (entry->done >> catalog->shard & 1) == 0;
+        bool is_due = catalog->shard == 0 ? one->name[0] != 0 && (entry == end || is_open)
+                                          : is_open && (entry->done & 1) != 0 && !sy_checkpoint_is_automatic(one->id);
+        if (is_due && one->is_local && one->id < sy_catalog_complete(catalog)) {
+            return one->id;
+        }
+    }
+    return 0;
 }

@@ -90,5 +90,8 @@ enum sy_catalog_step {
  * checkpoints, newest first. */
 enum sy_catalog_step sy_catalog_next(const struct sy_catalog *catalog, const uint64_t *local, uint32_t local_count,
                                      uint64_t *id);
+/* For an idle shard: returns an older, named checkpoint of which the bucket lacks this shard's part, or 0. It was named
+ * before the job got its bucket, or an earlier release has pruned it. Only shard 0 knows names, so it goes first. */
+uint64_t sy_catalog_missing(const struct sy_catalog *catalog, const struct sy_known *known);
 
 #endif

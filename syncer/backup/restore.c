@@ -241,7 +241,21 @@ enum dl_rc sy_restore_check_size(struct sy_archive *archive, uint64_t parameters
     return fits ? DL_OK : DL_AGAIN;
 }
 
-enum dl_rc sy_restore(struct sy_archive *archive, uint64_t *id, struct dl_err *err)
+/* A run that has not uploaded its export has not succeeded, so a restore may complete it. */
+static enum dl_rc refuse_finished(const struct sy_archive *archive, struct dl_err *err)
+{
+    char folder[PATH_MAX];
+    enum dl_rc rc = dl_bucket_find_finished(&archive->bucket, archive->spec, folder, err);
+    if (rc != DL_OK) {
+        return rc == DL_AGAIN ? DL_OK : dl_err_wrap(err, "looking for exports in %s", archive->bucket.url);
+    }
+    return dl_err_set(err, DL_EINVAL,
+                      "an earlier run of this job has finished, and its model is in %s/%s. To train a new one, change "
+                      "the job's name or bucket.url. To continue that one, raise the budget",
+                      archive->bucket.url, folder);
+}
+
+enum dl_rc sy_restore(struct sy_archive *archive, bool is_new_job, uint64_t *id, struct dl_err *err)
 {
     char folder[PATH_MAX], path[SY_CATALOG_PATH_MAX];
     enum dl_rc rc = await_writer(archive, err);
@@ -252,6 +266,9 @@ enum dl_rc sy_restore(struct sy_archive *archive, uint64_t *id, struct dl_err *e
     *id = sy_catalog_complete(&archive->catalog);
     if (*id == 0) {
         return DL_OK;
+    }
+    if (is_new_job && refuse_finished(archive, err) != DL_OK) {
+        return err->rc;
     }
     await_expansion(archive);
     dl_info("restoring from=%s/%s", archive->bucket.url,

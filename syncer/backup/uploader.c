@@ -251,7 +251,12 @@ static enum dl_rc advance(struct sy_uploader *uploader, struct dl_err *err)
         return rc;
     }
     switch (sy_catalog_next(&uploader->archive->catalog, uploader->local, uploader->local_count, &id)) {
-    case SY_CATALOG_IDLE: uploader->settled = uploader->local[0]; break;
+    case SY_CATALOG_IDLE:
+        if ((id = sy_catalog_missing(&uploader->archive->catalog, &uploader->known)) != 0) {
+            return upload(uploader, id, err);
+        }
+        uploader->settled = uploader->local[0];
+        break;
     case SY_CATALOG_WAIT: return DL_AGAIN;
     case SY_CATALOG_SKIP: return sy_archive_mark(uploader->archive, id, SY_MARK_SKIPPED, err);
     case SY_CATALOG_UPLOAD: return should_rest(uploader, id) ? rest(uploader) : upload(uploader, id, err);

@@ -17,6 +17,7 @@
 #include "common/tensor/layout.h"
 #include "common/tensor/safetensors.h"
 #include "syncer/export/artifacts.h"
+#include "syncer/export/best.h"
 #include "syncer/export/described.h"
 #include "syncer/export/files.h"
 #include "syncer/export/own_format.h"
@@ -380,7 +381,7 @@ static enum dl_rc make_label(const struct job *job, uint64_t id, struct dl_expor
     if (rc == DL_OK) {
         rc = dl_tape_db_query(
             tape,
-            "SELECT coalesce(c.tokens, t.tokens), coalesce(c.rounds_merged, t.rounds_merged) FROM (SELECT 1)"
+            "SELECT coalesce(c.tokens, t.tokens), coalesce(c.rounds_merged = t.rounds_merged, 1) FROM (SELECT 1)"
             " LEFT JOIN totals t LEFT JOIN checkpoints c ON c.id = ?",
             &row, err);
     }
@@ -389,9 +390,9 @@ static enum dl_rc make_label(const struct job *job, uint64_t id, struct dl_expor
         SQL_BIND(row, SQL_INT(id));
         rc = sqlite3_step(row) == SQLITE_ROW ? DL_OK : dl_tape_db_fail(tape, "the totals", err);
         label->tokens = (uint64_t)sqlite3_column_int64(row, 0);
-        uint64_t tokens_max = spec->training.token_budget, rounds_max = spec->training.round_budget;
-        label->is_finished = (tokens_max > 0 && label->tokens >= tokens_max) ||
-                             (rounds_max > 0 && (uint64_t)sqlite3_column_int64(row, 1) >= rounds_max);
+        label->token_budget = spec->training.token_budget;
+        label->round_budget = spec->training.round_budget;
+        label->is_finished = job->options->has_succeeded && sqlite3_column_int(row, 1) != 0;
     }
     dl_spec_free(spec);
     return rc;
@@ -417,6 +418,34 @@ static enum dl_rc export_job(struct job *job, char *checkpoint, struct sy_export
     return rc;
 }
 
+/* Writes the syncers' weights into a claimed folder, and labels it. */
+static enum dl_rc export_to(struct job *job, const char *folder, const struct dl_export_label *label, char *checkpoint,
+                            struct sy_exported *out, struct dl_err *err)
+{
+    struct dl_export_label earlier = {0};
+    job->out = folder;
+    job->had_export = dl_export_label_read(folder, &earlier) && earlier.tokens > 0;
+    dl_export_folder_tidy(folder);
+    enum dl_rc rc = export_job(job, checkpoint, out, err);
+    if (rc == DL_OK && job->had_export && earlier.tokens != label->tokens) {
+        rc = sy_export_retire_saved_weights(folder, err);
+    }
+    return rc == DL_OK ? dl_export_label_write(folder, label, err) : rc;
+}
+
+static enum dl_rc export_with_chosen(struct job *job, const char *chosen, const struct dl_export_label *label,
+                                     char *checkpoint, struct sy_exported *out, struct dl_err *err)
+{
+    char path[PATH_MAX], last[PATH_MAX];
+    dl_export_folder_tidy(out->folder);
+    dl_path_join(out->folder, SY_BEST_LAST_FOLDER, path);
+    enum dl_rc rc = dl_export_folder_claim(path, label, DL_EXPORT_OWNED, last, err);
+    rc = rc == DL_OK ? export_to(job, last, label, checkpoint, out, err) : rc;
+    job->out = NULL;
+    rc = rc == DL_OK ? sy_best_export(chosen, out->folder, err) : rc;
+    return rc == DL_OK ? dl_export_label_write(out->folder, label, err) : rc;
+}
+
 static enum dl_rc export_folders(const struct sy_export_options *options, uint64_t id, char *checkpoint,
                                  struct sy_exported *out, struct dl_err *err)
 {
@@ -424,21 +453,21 @@ static enum dl_rc export_folders(const struct sy_export_options *options, uint64
     if (job == NULL) {
         return dl_err_set(err, DL_ENOMEM, "exporting: no memory");
     }
-    struct dl_export_label label = {0}, earlier = {0};
+    char chosen[PATH_MAX];
+    const char *artifacts = options->artifacts != NULL ? options->artifacts : options->dirs[0];
+    struct dl_export_label label = {0};
     enum dl_rc rc = open_job(job, options, err);
     rc = rc == DL_OK ? make_label(job, id, &label, err) : rc;
     rc = rc == DL_OK ? dl_export_folder_claim(options->out, &label, options->policy, out->folder, err) : rc;
-    job->out = out->folder;
-    job->had_export = rc == DL_OK && dl_export_label_read(out->folder, &earlier) && earlier.tokens > 0;
+    rc = rc == DL_OK ? dl_export_folder_spare_finished(out->folder, &label, options->policy, err) : rc;
     job->checkpoint = id;
-    rc = rc == DL_OK ? export_job(job, checkpoint, out, err) : rc;
-    if (rc == DL_OK && job->had_export && earlier.tokens != label.tokens) {
-        rc = sy_export_retire_saved_weights(out->folder, err);
-    }
-    rc = rc == DL_OK ? dl_export_label_write(out->folder, &label, err) : rc;
     if (rc == DL_OK) {
-        sy_export_artifacts(options->artifacts != NULL ? options->artifacts : options->dirs[0], out->folder, label.run,
-                            stderr);
+        out->is_chosen = label.is_finished && id == 0 && sy_best_find(artifacts, chosen);
+        rc = out->is_chosen ? export_with_chosen(job, chosen, &label, checkpoint, out, err)
+                            : export_to(job, out->folder, &label, checkpoint, out, err);
+    }
+    if (rc == DL_OK) {
+        sy_export_artifacts(artifacts, out->folder, label.run, stderr);
     }
     close_all(job);
     free(job);
@@ -484,7 +513,11 @@ enum dl_rc sy_export_weights(const struct sy_export_options *options, struct sy_
 
 void sy_exported_print(const struct sy_exported *exported, const char *folder)
 {
-    printf("weights: %s/model.safetensors%s", folder, exported->files > 1 ? ".index.json" : "");
+    if (exported->is_chosen) {
+        printf("weights: %s, the script's best model\nlast ", folder);
+    }
+    printf("weights: %s%s/model.safetensors%s", folder, exported->is_chosen ? "/" SY_BEST_LAST_FOLDER : "",
+           exported->files > 1 ? ".index.json" : "");
     if (exported->files > 1) {
         printf(", in %u files", exported->files);
     }

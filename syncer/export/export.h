@@ -35,6 +35,7 @@ struct sy_export_options {
     const char *checkpoint;
     const char *out;              /* Folder that gets the weights and config.json; created when it is missing. */
     enum dl_export_policy policy; /* What happens if `out` holds another run's export. */
+    bool has_succeeded;           /* The job has, so its newest weights are finished. */
     uint64_t file_bytes_max;      /* A larger model is written as several files; 0: DL_SAFETENSORS_FILE_BYTES_MAX. */
     const char *artifacts;        /* The folder that has the folder of artifacts; NULL: the first state folder. */
     /* Optional: puts each file into its state folder just before it is read. */
@@ -79,13 +80,14 @@ struct sy_exported {
     char folder[PATH_MAX]; /* `out`, or this run's subfolder of it. */
     char *clock;           /* The versions as text, "v7.7.6"; the caller's to free, also after an error. */
     uint32_t files;        /* 1: model.safetensors; more: several, and model.safetensors.index.json. */
+    bool is_chosen;        /* The folder has the script's choice (best.h), and the rest describes its subfolder. */
     bool has_adapter;      /* PEFT opens the folder. */
     bool has_config;       /* config.json is there, too: the job's model's, or what its trainer had put there. */
 };
 
 /* Writes the weights to OUT as the library transformers opens them. Their metadata name job, checkpoint and versions.
  * DL_ENOTFOUND: no such checkpoint, or no state. DL_ECORRUPT: the text names the damaged file. DL_EEXISTS: OUT holds
- * another run's weights. */
+ * another run's weights, or finished ones. */
 DL_MUST_CHECK enum dl_rc sy_export_weights(const struct sy_export_options *options, struct sy_exported *out,
                                            struct dl_err *err);
 /* Prints where the weights are. */

@@ -348,6 +348,7 @@ static enum dl_rc export_snapshots(struct fetch *fetch, struct sy_exported *out,
                                        .checkpoint = fetch->checkpoint[0] != 0 ? fetch->checkpoint : NULL,
                                        .out = fetch->options->out,
                                        .policy = fetch->options->policy,
+                                       .has_succeeded = fetch->options->has_succeeded,
                                        .artifacts = fetch->scratch,
                                        .provide = download_fragment,
                                        .context = fetch};
@@ -522,7 +523,7 @@ static enum dl_rc list_export(struct fetch *fetch, struct dl_buf *files, bool *h
         uint64_t run = 0;
         if (name[0] != 0 && sy_transfer_is_file(name)) {
             dl_buf_append(files, name, strlen(name) + 1);
-            has_weights = has_weights || dl_export_is_weights(name);
+            has_weights = has_weights || dl_export_is_weights(name) || strcmp(name, SY_ADAPTER_WEIGHTS) == 0;
             *has_label = *has_label || strcmp(name, DL_EXPORT_LABEL) == 0;
         } else if (sscanf(name, DL_EXPORT_SUBFOLDER "%19" SCNu64, &run) == 1) {
             char when[DL_TIME_TEXT_MAX];
@@ -565,7 +566,7 @@ static enum dl_rc download_export(struct fetch *fetch, const struct dl_buf *file
     if (rc == DL_OK && strcmp(stamp, fetch->stamp) != 0) {
         return dl_err_set(err, DL_EGONE, "the export was replaced during the download");
     }
-    rc = rc == DL_OK ? sy_export_files_copy(fetch->scratch, files, fetch->options->out, err) : rc;
+    rc = rc == DL_OK ? sy_export_files_copy(fetch->scratch, files, fetch->options->out, true, err) : rc;
     for (const char *name = files->data; rc == DL_OK && name < end; name += strlen(name) + 1) {
         if (sy_export_is_model_file(name)) {
             continue;
@@ -601,6 +602,7 @@ enum dl_rc sy_fetch_export(const struct sy_fetch_options *options, const char *j
         snprintf(label.job, sizeof label.job, "%s", job);
     }
     rc = rc == DL_OK ? dl_export_folder_claim(options->out, &label, DL_EXPORT_EXCLUSIVE, path, err) : rc;
+    rc = rc == DL_OK ? dl_export_folder_spare_finished(path, &label, DL_EXPORT_EXCLUSIVE, err) : rc;
     rc = rc == DL_OK ? download_export(fetch, &files, err) : rc;
     if (rc == DL_OK) {
         sy_export_artifacts(fetch->scratch, options->out, label.run, stderr);

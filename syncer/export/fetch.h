@@ -28,6 +28,7 @@ struct sy_fetch_options {
     const char *checkpoint; /* An id, a name or "good"; NULL: the newest versions. */
     const char *out;
     enum dl_export_policy policy;
+    bool has_succeeded; /* As in sy_export_options. */
     bool resumes; /* Keeps what has arrived in a hidden folder of `out` after a failure, and continues from there. */
     sy_fetch_get_fn *get;
     void *context;

@@ -263,7 +263,8 @@ static enum dl_rc describe_file(const char *folder, const char *name, struct dl_
     return is_made ? DL_OK : dl_err_set(err, DL_ENOMEM, "no memory to copy %s", path);
 }
 
-enum dl_rc sy_export_files_copy(const char *from, const struct dl_buf *names, const char *folder, struct dl_err *err)
+enum dl_rc sy_export_files_copy(const char *from, const struct dl_buf *names, const char *folder, bool had_export,
+                                struct dl_err *err)
 {
     struct dl_described_files files = {0};
     enum dl_rc rc = DL_OK;
@@ -276,7 +277,7 @@ enum dl_rc sy_export_files_copy(const char *from, const struct dl_buf *names, co
                      : dl_err_set(err, DL_EFULL, "the export has more than %d data files", DL_DESCRIBED_FILES_MAX);
         }
     }
-    rc = rc == DL_OK ? sy_export_files(&files, folder, true, err) : rc;
+    rc = rc == DL_OK ? sy_export_files(&files, folder, had_export, err) : rc;
     for (uint32_t i = 0; i < files.count; i++) {
         free((void *)files.items[i].compressed.bytes);
     }

@@ -39,6 +39,6 @@ DL_MUST_CHECK enum dl_rc sy_export_claim_saved_weights(const char *folder, const
 bool sy_export_is_model_file(const char *name);
 /* As sy_export_files, with those files of an export in the folder `from`. Each of its `names` ends with a zero. */
 DL_MUST_CHECK enum dl_rc sy_export_files_copy(const char *from, const struct dl_buf *names, const char *folder,
-                                              struct dl_err *err);
+                                              bool had_export, struct dl_err *err);
 
 #endif

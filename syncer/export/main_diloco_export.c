@@ -10,9 +10,11 @@
 
 #include "common/auth/credential.h"
 #include "common/bucket/bucket.h"
+#include "common/env.h"
 #include "common/exit_codes.h"
 #include "common/grants_file.h"
 #include "common/mem.h"
+#include "common/os/folder.h"
 #include "common/os/stop_signals.h"
 #include "common/storage_notices.h"
 #include "common/text/options.h"
@@ -123,6 +125,7 @@ static int export(struct arguments *arguments)
                                            .checkpoint = options->checkpoint,
                                            .out = options->out,
                                            .policy = options->policy,
+                                           .has_succeeded = options->has_succeeded,
                                            .get = sy_fetch_get_direct,
                                            .context = arguments->servers};
     struct sy_exported made;
@@ -350,6 +353,18 @@ static int run_without_list(struct arguments *arguments, const struct dl_err *un
     return is_possible ? run(arguments) : complain(unlisted);
 }
 
+/* Whoever supervises the job knows best, since a script can still fail it. Otherwise the syncers have the last word. */
+static bool has_succeeded(const struct sy_export_options *options)
+{
+    char path[PATH_MAX];
+    const char *told = getenv(DL_ENV_EXPORT_FINISHED);
+    bool have_all = options->dir_count > 0;
+    for (uint32_t s = 0; s < options->dir_count; s++) {
+        have_all = have_all && access(dl_path_join(options->dirs[s], DL_SUCCEEDED_FILE, path), F_OK) == 0;
+    }
+    return told != NULL ? strcmp(told, "1") == 0 : have_all;
+}
+
 int main(int argc, char **argv)
 {
     static struct arguments arguments;
@@ -359,6 +374,7 @@ int main(int argc, char **argv)
         return code;
     }
     arguments.options.policy = dl_export_policy_of_environment();
+    arguments.options.has_succeeded = has_succeeded(&arguments.options);
     if (arguments.token_file != NULL) {
         if (dl_secret_read(arguments.token_file, arguments.secret, &err) != DL_OK) {
             return complain(&err);

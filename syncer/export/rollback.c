@@ -6,6 +6,7 @@
 #include "common/clock.h"
 #include "common/mem.h"
 #include "common/os/folder.h"
+#include "common/storage_notices.h"
 #include "syncer/artifacts/copies.h"
 #include "syncer/export/stored.h"
 #include "syncer/store/store.h"
@@ -82,6 +83,7 @@ static enum dl_rc change(const struct rollback *rollback, uint32_t s, struct sy_
     char copy[PATH_MAX];
     struct sy_store *source = NULL;
     enum dl_rc rc = DL_OK;
+    unlink(dl_path_join(rollback->options->dirs[s], DL_SUCCEEDED_FILE, copy));
     if (!is_local(rollback, s)) {
         rc = open_store(rollback, s, copy_of(rollback, s, copy), false, &source, err);
         rc = rc == DL_OK ? sy_store_adopt(store, source, rollback->to.id, rollback->layout, rollback->shards, err) : rc;

@@ -87,8 +87,10 @@ bool sy_server_is_over(struct sy_server *server)
         if (is_due && uploads) {
             sy_final_upload_request(server);
         }
-        /* Scripts still store their optimizer state and results. The operator limits their time. */
-        bool stays = server->artifacts != NULL && uploads && !server->lifetime->leaving &&
+        /* Scripts still store their optimizer state and results, and a main learner that is preempted comes back for
+         * the final weights. The planner limits their time. */
+        bool awaits_script = server->options->has_custom_trainer && server->ending->end.result == DL_STOP_SUCCEEDED;
+        bool stays = (server->artifacts != NULL || awaits_script) && uploads && !server->lifetime->leaving &&
                      server->ending->end.result != DL_STOP_TIMEOUT;
         return is_due && !stays && (!uploads || sy_final_upload_state(server) != DL_FINAL_UPLOAD_RUNNING);
     }

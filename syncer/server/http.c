@@ -341,7 +341,8 @@ static struct reply stop(struct sy_server *server, const struct sy_http_session 
 static struct reply finish(struct sy_server *server, const struct sy_http_session *session)
 {
     sy_core_set_job_tokens(server->core, session->tokens);
-    sy_core_on_stop_request(server->core, server->now_ns, DL_STOP_SUCCEEDED, "another shard has finished");
+    sy_core_on_stop_request(server->core, server->now_ns, DL_STOP_SUCCEEDED,
+                            session->tokens > 0 ? "another shard has finished" : "finished early on request");
     sy_server_actions(server);
     return accepted("finishing: fragments are merged once more\n");
 }

@@ -1,6 +1,7 @@
 /* Writes and reads the orders that outlast the process (see orders.h). */
 #include "syncer/server/orders.h"
 
+#include <inttypes.h>
 #include <limits.h>
 #include <stdio.h>
 #include <string.h>
@@ -9,6 +10,7 @@
 #include "common/os/atomic_file.h"
 #include "common/os/file.h"
 #include "common/status/status.h"
+#include "common/storage_notices.h"
 
 #define ENDED_FILE "ended" /* Three lines: the attempt, the result and its cause. */
 #define KEPT_FILE "kept-checkpoints"
@@ -25,10 +27,47 @@ static bool remembers_end(const struct sy_server *server)
     return server->store != NULL && server->options->attempt != NULL;
 }
 
+static uint64_t rounds_merged(const struct sy_server *server)
+{
+    struct sy_core_view view;
+    sy_core_view(server->core, server->now_ns, &view);
+    return view.rounds_merged;
+}
+
+static void save_success(const struct sy_server *server)
+{
+    char path[PATH_MAX], text[80];
+    struct dl_err err;
+    snprintf(text, sizeof text, "%" PRIu64 " %" PRIu64 " %" PRIu64, rounds_merged(server),
+             server->spec->training.token_budget, server->spec->training.round_budget);
+    if (dl_atomic_file_put(path_of(server, DL_SUCCEEDED_FILE, path), text, strlen(text), &err) != DL_OK) {
+        dl_warn("the job's success is not recorded, so a resume would use what is left of its budget error=\"%s\"",
+                err.text);
+    }
+}
+
+/* A job may have finished early, so its tokens do not tell. A higher budget or a rollback voids the record. */
+static bool has_succeeded(const struct sy_server *server)
+{
+    char path[PATH_MAX], text[80], *rest = text;
+    dl_file_peek(AT_FDCWD, path_of(server, DL_SUCCEEDED_FILE, path), text, sizeof text);
+    uint64_t rounds = strtoull(rest, &rest, 10), token_budget = strtoull(rest, &rest, 10);
+    uint64_t round_budget = strtoull(rest, &rest, 10);
+    if (rounds > 0 && rounds == rounds_merged(server) &&
+        !dl_spec_raises_budget(server->spec, token_budget, round_budget)) {
+        return true;
+    }
+    unlink(path);
+    return false;
+}
+
 void sy_orders_save_end(const struct sy_server *server, enum dl_stop_result result, const char *message)
 {
     char path[PATH_MAX], text[ENDED_TEXT_MAX], old[ENDED_TEXT_MAX];
     struct dl_err err;
+    if (server->store != NULL && result == DL_STOP_SUCCEEDED) {
+        save_success(server);
+    }
     if (!remembers_end(server) || result == DL_STOP_SUCCEEDED) {
         return;
     }
@@ -43,6 +82,10 @@ void sy_orders_save_end(const struct sy_server *server, enum dl_stop_result resu
 void sy_orders_repeat_end(struct sy_server *server)
 {
     char path[PATH_MAX], text[ENDED_TEXT_MAX], *rest = text;
+    if (server->store != NULL && has_succeeded(server)) {
+        sy_core_on_stop_request(server->core, server->now_ns, DL_STOP_SUCCEEDED,
+                                "token budget reached, or finished early, before this start: raise it to continue");
+    }
     if (!remembers_end(server)) {
         return;
     }

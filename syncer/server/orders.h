@@ -5,7 +5,7 @@
 
 #include "syncer/server/process.h"
 
-/* Does nothing for a success, which follows from the budget, or if the syncer was not told the job's attempt. */
+/* A success lasts until the budget is raised. Another end lasts for the job's attempt, if the syncer was told that. */
 void sy_orders_save_end(const struct sy_server *server, enum dl_stop_result result, const char *message);
 /* Ends the job again if an earlier process has ended this attempt. Call before any learner can join. */
 void sy_orders_repeat_end(struct sy_server *server);

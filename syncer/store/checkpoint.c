@@ -137,6 +137,9 @@ enum dl_rc sy_known_check_name(const struct sy_known *known, const char *name, s
     if (sy_checkpoint_id_parse(name, &as_id)) {
         return dl_err_set(err, DL_EINVAL, "'%s' looks like a checkpoint's id; choose another name", name);
     }
+    if (strcmp(name, "good") == 0) {
+        return dl_err_set(err, DL_EINVAL, "'good' stands for the newest undamaged checkpoint; choose another name");
+    }
     for (uint32_t i = 0; known != NULL && i < known->count && name[0] != 0; i++) {
         if (strcmp(known->items[i].name, name) == 0) {
             return dl_err_set(err, DL_EINVAL, "there is a checkpoint of this name; choose another, or remove it first");

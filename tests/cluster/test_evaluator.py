@@ -55,10 +55,11 @@ def scripts_are_evaluated_and_limited():
         (me.folder.parent / "job.yaml").write_text(json.dumps(job))
         repair_evaluator(me)
         with me.started("submit", f"--resume={JOB}", "--budget", str(namespace.page(JOB)["tokens"] + 8000)) as submit:
-            check(submit.wait(stretched(300)) == 0, submit.said())
+            check(submit.wait(stretched(300)) == 1, submit.said())
             check("learner 0 was stopped in its work after training" in submit.said(), submit.said())
-        check((me.folder / f"runs/{JOB}/final/lineage.json").exists(), "there are no weights")
-        wait("the warning event", 60, lambda: "ScriptUnfinished" in namespace.kubectl("get", "events").stdout)
+            check("ScriptFailed" in submit.said(), submit.said())
+        label = json.loads((me.folder / f"runs/{JOB}/final/lineage.json").read_text())
+        check(label["tokens"] > 0 and not label["finished"], label)
 
 
 if __name__ == "__main__":

@@ -94,7 +94,7 @@ for name in {NAMES!a}:
             check(len(crashes) == 1 and re.search(rb"(?s)line 9, in <module>.*KeyError: 'labels'", crashes[0]), crashes)
         (job.folder / "local/artifacts/.run").write_text("7")
         (job.folder / "local/artifacts/results/eval.json").write_text("another run's")
-        job.export("local")
+        job.export("local", is_remote=False)
         check((job.folder / "local/run-7/artifacts/results/eval.json").read_text() == "another run's", "overwritten")
         (job.folder / "remote/artifacts/.run").unlink()
         (job.folder / "remote/artifacts/results/eval.json").write_text("the user's")

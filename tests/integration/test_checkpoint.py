@@ -138,8 +138,8 @@ def test_back_to_a_checkpoint(build):
     job = manifest(TEXT, training={"tokenBudget": 250000}, syncer={"shards": 2}, learners={"replicas": 3, "max": 4})
     with Run(build, job, PACED) as run:
         wait(lambda: rounds(run) >= 12, 60, "rounds")
-        run.ask("checkpoint", "run", "--name", "good")
-        line = next(l for l in run.ask("checkpoint", "run", "--list").splitlines() if "good" in l).split()
+        run.ask("checkpoint", "run", "--name", "sound")
+        line = next(l for l in run.ask("checkpoint", "run", "--list").splitlines() if "sound" in l).split()
         clock = [int(v) for v in line[-1][1:].split(".")]
         at = rounds(run)
         wait(lambda: rounds(run) >= at + 30, 60, "thirty rounds more")
@@ -149,11 +149,11 @@ def test_back_to_a_checkpoint(build):
         counted = balance(run)["counted"]
         refusal = run.ask("run", "--resume", "run", "--checkpoint", "bad", code=2)
         check("no checkpoint" in refusal, f"to one that is not there: {refusal}")
-        check("name it with --resume" in run.ask("run", "job.json", "--checkpoint", "good", code=2), "without a run")
+        check("name it with --resume" in run.ask("run", "job.json", "--checkpoint", "sound", code=2), "without a run")
         check(balance(run)["counted"] == counted, "a refusal has changed the ledger")
-        run.ask("export", "run", "--checkpoint", "good", "--out", "cut")
+        run.ask("export", "run", "--checkpoint", "sound", "--out", "cut")
         # As the run will do it first, to see what is there before it goes on; and shard by shard, as on a cluster.
-        checkpoint = roll_back(run, 0, "good", "--check")
+        checkpoint = roll_back(run, 0, "sound", "--check")
         check(roll_back(run, 1, checkpoint, "--check") == checkpoint, "the shards mean different checkpoints")
         check("is of shard 0, not 1" in roll_back(run, 1, checkpoint, folder=0, code=2), "the folder of another shard")
         check(balance(run)["counted"] == counted, "looking has changed the ledger")
@@ -166,10 +166,10 @@ def test_back_to_a_checkpoint(build):
         check(coverage["counted"] == counted_by(run, [clock[0], 0, clock[2], 0]) < counted and "leased" not in coverage,
               f"{coverage}, before {counted}")
         with tape(run) as db:
-            tokens = db.execute("SELECT t.tokens, c.tokens FROM totals t, checkpoints c WHERE c.name = 'good'").fetchone()
+            tokens = db.execute("SELECT t.tokens, c.tokens FROM totals t, checkpoints c WHERE c.name = 'sound'").fetchone()
             check(tokens[0] == tokens[1] > 0, f"progress is not the checkpoint's: {tokens}")
             check(db.execute("SELECT count(*) FROM events WHERE kind = 'rolled_back'").fetchone()[0] == 1, "no event")
-        resume(run, "--checkpoint", "good", *PACED)
+        resume(run, "--checkpoint", "sound", *PACED)
         wait(lambda: any(e["event"] == "rolled_back" for e in run.events()), 20, "the event")
         wait(lambda: uids_of(run, ".2."), 30, "learners of this life")
         at = rounds(run)
@@ -177,7 +177,7 @@ def test_back_to_a_checkpoint(build):
         run.process.kill()
         run.process.wait(stretched(10))
         wait(lambda: not run.pids(), 10, "the end of all processes")
-        (run.dir / "rolling-back").write_text("good")  # As a roll-back leaves it that is cut off between two shards.
+        (run.dir / "rolling-back").write_text("sound")  # As a roll-back leaves it that is cut off between two shards.
         resume(run, *PACED)
         wait(lambda: len([e for e in run.events() if e["event"] == "rolled_back"]) == 2, 20, "the roll-back's end")
         run.exit(120)

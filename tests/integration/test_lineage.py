@@ -193,8 +193,8 @@ def test_an_earlier_run_keeps_its_bucket_and_its_invitation(build):
         runs.await_exit("lab", STOPPED)
         uploaded = {marker.parent for marker in runs.bucket().glob("checkpoints/*/*.done")}
         check(len(uploaded) == 1 and not uploaded & old, f"its old checkpoints were not pruned: {uploaded}")
-        check(label(runs.folder / "run/final")["tokens"] > tokens, "it did not replace its own export")
-        check(not list(runs.folder.glob("run/final/run-*")), "it took its own export for another run's")
+        check(label(runs.folder / "run/final/run-unfinished")["tokens"] > tokens, "no export beside the finished one")
+        check(not list(runs.folder.glob("run/final/run-[0-9]*")), "it took its own export for another run's")
 
 
 def test_an_earlier_bucket_restores_and_is_protected(build):

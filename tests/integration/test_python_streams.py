@@ -545,7 +545,7 @@ def test_the_job_stores_the_state_of_an_iterator(build):
 
     def has_checkpoint():
         with contextlib.closing(sqlite3.connect(f"file:{job.folder}/state-0/tape.db?mode=ro", uri=True)) as tape:
-            return tape.execute("SELECT count(*) FROM checkpoints WHERE name = 'good' AND complete").fetchone()[0]
+            return tape.execute("SELECT count(*) FROM checkpoints WHERE name = 'sound' AND complete").fetchone()[0]
 
     def train(uid, steps):
         start = counted()
@@ -562,7 +562,7 @@ def test_the_job_stores_the_state_of_an_iterator(build):
 
     with WarmJob(build, learners=1, mode="synchronous", overlap=0, interval=16) as job:
         train("first", 96)
-        job.post("/checkpoint?name=good")
+        job.post("/checkpoint?name=sound")
         job.until(has_checkpoint, "the checkpoint")
         newest = counted()
         job.until(lambda: counted() >= newest + 6 * 32, "so many steps that only the checkpoint needs its bookmarks")
@@ -577,7 +577,7 @@ def test_the_job_stores_the_state_of_an_iterator(build):
         train("resumed", 16)
         stop("resumed")
         subprocess.run([job.bin / "diloco-export", "--state-dir", job.folder / "state-0", "--shard", "0/1",
-                        "--roll-back", "good"], check=True, capture_output=True)
+                        "--roll-back", "sound"], check=True, capture_output=True)
         check(96 <= counted() <= newest, f"the rollback has kept {counted()} steps")
         job.start_syncer()
         train("rolled-back", 16)

@@ -140,7 +140,7 @@ def test_a_job_at_rest_has_a_checkpoint_that_can_be_named(build):
         check(weights("good") == finished, "the finished model is not the good checkpoint")
         named = run.ask("checkpoint", "run", "--name", "finished").split()[-1]
         check(rows()[0][:2] == [named, "finished"] and rows()[0][-3:] == last[-3:], f"{rows()}")
-        for name, words in (("finished", "of this name"), ("a b", "A-Z"), ("3.1", "looks like")):
+        for name, words in (("finished", "of this name"), ("good", "stands"), ("a b", "A-Z"), ("3.1", "looks like")):
             check(words in run.ask("checkpoint", "run", "--name", name, code=2), f"'{name}' is not refused")
         check("no checkpoint" in run.ask("checkpoint", "run", "--remove", "good", code=2), "`good` was removed")
         job["spec"]["training"]["tokenBudget"] *= 2

@@ -34,6 +34,8 @@ static enum op_job_phase phase_of(enum op_reason reason)
     case OP_REASON_REFUSED:
     case OP_REASON_CRASH_LOOP:
     case OP_REASON_EVALUATOR_FAILED:
+    case OP_REASON_SCRIPT_FAILED:
+    case OP_REASON_EXPORT_FAILED:
     case OP_REASON_NOT_JOINED: return OP_JOB_FAILED;
     case OP_REASON_NONE:
     case OP_REASON_WANTED:

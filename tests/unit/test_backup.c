@@ -125,6 +125,29 @@ static void test_uploads_skip_no_requested_checkpoint(void)
     }
 }
 
+static void test_a_named_checkpoint_that_the_bucket_lacks_is_uploaded(void)
+{
+#define NEWEST "1.33/shard-0-of-2.done\n1.33/shard-1-of-2.done\n"
+    static struct sy_known known = {
+        .count = 2, .items = {{.id = ID(1, 2), .is_local = true}, {.id = ID(1, 4), .is_local = true, .name = "kept"}}};
+    static const struct {
+        const char *listing;
+        uint64_t missing[2];
+    } rows[] = {{NEWEST, {ID(1, 4), 0}},
+                {NEWEST "1.4/shard-0-of-2.started\n", {ID(1, 4), 0}},
+                {NEWEST "1.4/shard-0-of-2.done\n", {0, ID(1, 4)}},
+                {NEWEST "1.4/shard-0-of-2.done\n1.4/shard-1-of-2.done\n", {0, 0}}};
+    for (size_t i = 0; i < DL_COUNT_OF(rows); i++) {
+        parse(rows[i].listing, 2);
+        for (catalog.shard = 0; catalog.shard < 2; catalog.shard++) {
+            CU_ASSERT_EQUAL(sy_catalog_missing(&catalog, &known), rows[i].missing[catalog.shard]);
+        }
+        catalog.shard = 0;
+        (void)sy_catalog_mark(&catalog, &known);
+        CU_ASSERT_EQUAL(expired(1), 0);
+    }
+}
+
 static void test_a_bad_checkpoint_never_replaces_the_only_other_one(void)
 {
     struct sy_retention retention = {.confirmed = ID(1, 1)}; /* With `keep` 1, that one has left the bucket. */
@@ -298,7 +321,10 @@ static void test_scratch_file(void)
     CU_ASSERT_EQUAL(rmdir(folder), 0);
 }
 
-UNIT_MAIN("backup", {"bucket URLs become rclone paths", test_urls},
+UNIT_MAIN("backup",
+          {"a named checkpoint that the bucket lacks is uploaded",
+           test_a_named_checkpoint_that_the_bucket_lacks_is_uploaded},
+          {"bucket URLs become rclone paths", test_urls},
           {"only checkpoints that every shard finished count", test_complete_and_expired},
           {"a named checkpoint stays until it is removed", test_a_named_checkpoint_stays_until_it_is_removed},
           {"uploads skip no requested checkpoint", test_uploads_skip_no_requested_checkpoint},

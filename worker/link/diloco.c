@@ -281,6 +281,9 @@ static int end_of(struct diloco *d, struct diloco_error *error)
     wk_link_outcome(d->hub.link, &outcome);
     if (d->phase != WK_PHASE_OVER) {
         report_result(&outcome);
+        if (outcome.end == WK_END_SUCCEEDED) {
+            wk_watchdog_outlast(&d->watchdog);
+        }
     }
     set_over(d);
     switch (outcome.end) {
@@ -509,7 +512,7 @@ int diloco_pause(struct diloco *d, double seconds, struct diloco_error *error)
     pthread_mutex_lock(&d->hub.lock);
     wk_link_view(d->hub.link, &view);
     int64_t now_ns = dl_now_ns(), pause_ns = (int64_t)(DL_MIN(seconds, WK_TIMEOUT_MAX_S) * 1e9);
-    wk_hang_declare(&d->watchdog.hang, view.step, pause_ns);
+    wk_watchdog_declare(&d->watchdog, view.step, pause_ns);
     wk_serve_pause(d->recovery.serve, now_ns, now_ns + pause_ns);
     wk_link_on_pause(d->hub.link, now_ns + WK_SERVE_PAUSE_NS, now_ns + pause_ns);
     pthread_mutex_unlock(&d->hub.lock);
@@ -520,7 +523,7 @@ int diloco_waits_for_device(struct diloco *d, int waits)
 {
     if (d != NULL) {
         pthread_mutex_lock(&d->hub.lock);
-        d->watchdog.waits_for_device = waits != 0;
+        wk_watchdog_set_device_wait(&d->watchdog, waits != 0);
         pthread_mutex_unlock(&d->hub.lock);
     }
     return 0;

@@ -65,8 +65,17 @@ static void *print_report(void *argument)
     return NULL;
 }
 
+static _Noreturn void end_process(struct report *report)
+{
+    pthread_t thread;
+    if (pthread_create(&thread, NULL, print_report, report) == 0) {
+        (void)pthread_timedjoin_np(thread, NULL, &(struct timespec){.tv_sec = time(NULL) + REPORT_SECONDS});
+    }
+    _exit(DL_EXIT_TIMEOUT);
+}
+
 /* The lock stays held, so a trainer that a signal wakes up cannot take another step. */
-static _Noreturn void end_process(const struct wk_watchdog *watchdog, const struct wk_link_view *view)
+static _Noreturn void end_training(const struct wk_watchdog *watchdog, const struct wk_link_view *view)
 {
     char now[DL_TIME_TEXT_MAX];
     struct report report = {.trainer = watchdog->trainer, .stack_signal = watchdog->stack_signal};
@@ -75,11 +84,7 @@ static _Noreturn void end_process(const struct wk_watchdog *watchdog, const stru
              "was intended, declare it or raise " WK_ENV_HANG_SECONDS,
              dl_time_text(dl_wall_ns(), 3, now), watchdog->job, view->learner, (double)watchdog->hang.gap_ns / 1e9,
              view->step);
-    pthread_t thread;
-    if (pthread_create(&thread, NULL, print_report, &report) == 0) {
-        (void)pthread_timedjoin_np(thread, NULL, &(struct timespec){.tv_sec = time(NULL) + REPORT_SECONDS});
-    }
-    _exit(DL_EXIT_TIMEOUT);
+    end_process(&report);
 }
 
 /* Lock held, except while /proc is read. */
@@ -103,7 +108,7 @@ static void check(struct wk_watchdog *watchdog, struct wk_hub *hub)
     sample.waits_for_device = watchdog->waits_for_device;
     enum wk_hang_verdict verdict = wk_hang_check(&watchdog->hang, &sample);
     if (verdict == WK_HUNG && watchdog->exits) {
-        end_process(watchdog, &view);
+        end_training(watchdog, &view);
     }
     if (verdict == WK_SUSPECT) {
         char text[DL_ERR_TEXT_MAX];
@@ -131,6 +136,77 @@ static void *watchdog_main(void *argument)
     return NULL;
 }
 
+/* --- after training --- */
+
+static struct { /* It belongs to the process, since a script may close its handle long before it ends. */
+    pthread_mutex_t lock;
+    struct wk_hang hang; /* `is_after_training` says whether the process is watched. */
+    struct report report;
+    bool has_thread, waits_for_device;
+} rest = {.lock = PTHREAD_MUTEX_INITIALIZER};
+
+static void *watch_rest(void *argument)
+{
+    (void)pthread_setname_np(pthread_self(), "diloco-watch");
+    pthread_mutex_lock(&rest.lock);
+    while (rest.hang.is_after_training) {
+        pid_t trainer = rest.report.trainer;
+        int period_ms = (int)(wk_hang_period_ns(&rest.hang) / DL_NS_PER_MS);
+        pthread_mutex_unlock(&rest.lock);
+        poll(NULL, 0, period_ms);
+        struct wk_hang_sample sample = {.now_ns = dl_now_ns(), .activity = wk_activity_read(trainer, NULL, 0)};
+        pthread_mutex_lock(&rest.lock);
+        sample.waits_for_device = rest.waits_for_device;
+        if (rest.hang.is_after_training && wk_hang_check(&rest.hang, &sample) == WK_HUNG) {
+            snprintf(rest.report.line, sizeof rest.report.line,
+                     "the script is hung, %.0f s after training, and exits. If the wait was intended, declare it or "
+                     "raise " WK_ENV_HANG_SECONDS,
+                     (double)rest.hang.gap_ns / 1e9);
+            end_process(&rest.report);
+        }
+    }
+    rest.has_thread = false;
+    pthread_mutex_unlock(&rest.lock);
+    return argument;
+}
+
+void wk_watchdog_outlast(const struct wk_watchdog *watchdog)
+{
+    if (watchdog->hang.limit_ns == 0 || !watchdog->exits) {
+        return;
+    }
+    pthread_t thread;
+    pthread_mutex_lock(&rest.lock);
+    rest.hang = (struct wk_hang){.limit_ns = watchdog->hang.limit_ns,
+                                 .min_ns = watchdog->hang.min_ns,
+                                 .last.now_ns = dl_now_ns(),
+                                 .is_after_training = true};
+    rest.report = (struct report){.trainer = dl_thread_id(), .stack_signal = watchdog->stack_signal};
+    if (!rest.has_thread && dl_thread_start(&thread, NULL, watch_rest, NULL) == 0) {
+        rest.has_thread = true;
+        pthread_detach(thread);
+    }
+    pthread_mutex_unlock(&rest.lock);
+}
+
+void wk_watchdog_declare(struct wk_watchdog *watchdog, uint64_t step, int64_t pause_ns)
+{
+    wk_hang_declare(&watchdog->hang, step, pause_ns);
+    pthread_mutex_lock(&rest.lock);
+    wk_hang_declare(&rest.hang, 0, pause_ns);
+    pthread_mutex_unlock(&rest.lock);
+}
+
+void wk_watchdog_set_device_wait(struct wk_watchdog *watchdog, bool waits)
+{
+    watchdog->waits_for_device = waits;
+    pthread_mutex_lock(&rest.lock);
+    rest.waits_for_device = waits;
+    pthread_mutex_unlock(&rest.lock);
+}
+
+/* --- the life of a watchdog --- */
+
 enum dl_rc wk_watchdog_init(struct wk_watchdog *watchdog, struct dl_err *err)
 {
     const char *text = getenv(WK_ENV_HANG_SECONDS);
@@ -146,6 +222,9 @@ enum dl_rc wk_watchdog_init(struct wk_watchdog *watchdog, struct dl_err *err)
 
 void wk_watchdog_start(struct wk_watchdog *watchdog, struct wk_hub *hub)
 {
+    pthread_mutex_lock(&rest.lock);
+    rest.hang.is_after_training = false;
+    pthread_mutex_unlock(&rest.lock);
     if (watchdog->hang.limit_ns == 0) {
         return;
     }
@@ -166,6 +245,9 @@ void wk_watchdog_start(struct wk_watchdog *watchdog, struct wk_hub *hub)
 
 void wk_watchdog_stop(struct wk_watchdog *watchdog)
 {
+    pthread_mutex_lock(&rest.lock);
+    rest.waits_for_device = false; /* Nobody could take it back. */
+    pthread_mutex_unlock(&rest.lock);
     if (watchdog->hub == NULL) {
         return;
     }

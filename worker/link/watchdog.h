@@ -29,6 +29,12 @@ struct wk_watchdog {
 DL_MUST_CHECK enum dl_rc wk_watchdog_init(struct wk_watchdog *watchdog, struct dl_err *err);
 /* Call on the training thread, with the lock held. Does nothing if the limit is 0. */
 void wk_watchdog_start(struct wk_watchdog *watchdog, struct wk_hub *hub);
+/* Call on the training thread when the job has succeeded. Watches what the process does until it exits, also after the
+ * handle is closed, or until it joins a job again. */
+void wk_watchdog_outlast(const struct wk_watchdog *watchdog);
+/* These pass on to that watch what the trainer declares. */
+void wk_watchdog_declare(struct wk_watchdog *watchdog, uint64_t step, int64_t pause_ns);
+void wk_watchdog_set_device_wait(struct wk_watchdog *watchdog, bool waits);
 /* Call without the lock. */
 void wk_watchdog_stop(struct wk_watchdog *watchdog);
 

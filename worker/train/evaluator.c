@@ -135,7 +135,11 @@ static enum dl_rc prepare(struct evaluator *e, struct dl_err *err)
 
 static struct dl_export_label label_of(const struct evaluator *e, bool is_finished)
 {
-    struct dl_export_label label = {.run = e->info.run, .tokens = e->info.tokens_all, .is_finished = is_finished};
+    struct dl_export_label label = {.run = e->info.run,
+                                    .tokens = e->info.tokens_all,
+                                    .token_budget = e->session.spec->training.token_budget,
+                                    .round_budget = e->session.spec->training.round_budget,
+                                    .is_finished = is_finished};
     snprintf(label.job, sizeof label.job, "%s", e->session.spec->name);
     return label;
 }
@@ -151,8 +155,15 @@ static enum dl_rc export_weights(struct evaluator *e, bool is_finished, struct d
 {
     const struct dl_export_label label = label_of(e, is_finished);
     enum dl_rc rc = claim_folder(e, err); /* Again, because a restore may have begun a new run. */
-    rc = rc == DL_OK ? wk_model_export(e->model, e->folder, err) : rc;
-    return rc == DL_OK ? dl_export_label_write(e->folder, &label, err) : rc;
+    char folder[PATH_MAX];
+    memcpy(folder, e->folder, sizeof folder);
+    rc = rc == DL_OK ? dl_export_folder_spare_finished(folder, &label, DL_EXPORT_OWNED, err) : rc;
+    rc = rc == DL_OK ? wk_model_export(e->model, folder, err) : rc;
+    rc = rc == DL_OK ? dl_export_label_write(folder, &label, err) : rc;
+    if (rc == DL_OK) {
+        dl_info("exported folder=%s round=%" PRIu64, folder, e->info.last_round);
+    }
+    return rc;
 }
 
 /* --- evaluating --- */
@@ -284,10 +295,9 @@ static enum dl_exit finish(struct evaluator *e, int code, const struct diloco_er
         }
     }
     bool is_over = code == DILOCO_DONE || code == DILOCO_MISSED;
-    if (export_weights(e, is_over, &err) != DL_OK) {
+    if (export_weights(e, code == DILOCO_DONE, &err) != DL_OK) {
         return give_up("export", &err);
     }
-    dl_info("exported folder=%s round=%" PRIu64, e->folder, e->info.last_round);
     /* Only now: the weights are safe, whatever ends this process meanwhile. */
     wk_model_set_patience(e->model, NULL, NULL);
     double flops = wk_model_step_flops(e->model, e->sequences) / 3;

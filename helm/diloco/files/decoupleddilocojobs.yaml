@@ -1104,12 +1104,12 @@ spec:
                     - OnDelete
                     default: Auto
                   afterTrainingSeconds:
-                    description: "How long your scripts may keep running once the budget is used, to save, evaluate or upload. A script that takes longer is stopped and reported."
+                    description: "The longest that a script may work after training, to save, evaluate or upload. Hang detection ends an idle one sooner. If the main learner's script is stopped, the job fails after its export."
                     type: integer
                     format: int64
                     minimum: 1
                     maximum: 604800
-                    default: 600
+                    default: 10800
                   pools:
                     type: array
                     description: "Groups of learners that share a pod template, such as on-demand and spot."

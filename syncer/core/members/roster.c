@@ -143,11 +143,22 @@ bool sy_roster_count_remote(struct sy_roster *roster)
     return roster->quorum != before;
 }
 
+/* A main learner that is preempted after training is started again, to finish its script. */
+static bool inherits_main(const struct sy_roster *roster, const struct sy_member *member)
+{
+    for (const struct sy_member *first = roster->members; first < roster->members + roster->end; first++) {
+        if (first->born == roster->final_main) {
+            return member->role == first->role && member->learner == first->learner && member->born >= first->born;
+        }
+    }
+    return false;
+}
+
 enum dl_main sy_roster_main(const struct sy_roster *roster, uint32_t m)
 {
     const struct sy_member *member = &roster->members[m];
     if (roster->final_main != 0) {
-        return member->born == roster->final_main ? DL_MAIN_YES : DL_MAIN_NO;
+        return inherits_main(roster, member) ? DL_MAIN_YES : DL_MAIN_NO;
     }
     bool is_main = sy_is_learner(member);
     for (uint32_t k = 0; k < roster->end && is_main; k++) {

@@ -4,7 +4,8 @@ environment alone, and then does what trainer.py does.
 
 Words after it change that: `wait=SECONDS` is the length of a step, `fail` and `usage` end it at once with a traceback
 or exit code 2, `idle` ends it with 0 without joining, `evaluate` makes it an evaluator, `after=SECONDS` saves something
-so long after the job, `wide` gives one tensor another shape in learner 1, `needs=N` fails with fewer ranks,
+so long after the job (with `polls`, it wakes up every second meanwhile), `wide` gives one tensor another shape in
+learner 1, `needs=N` fails with fewer ranks,
 `large` trains a few weights of a model of 1 MiB, `oppose=ID` makes that learner move them the other way.
 With several processes a learner the first one trains, and the others end with it."""
 import ctypes
@@ -92,7 +93,8 @@ def main():
                 listener.listen(64)
             train(words)
             if "after" in words:
-                time.sleep(float(words["after"]))
+                for _ in range(naps := int(words["after"]) if "polls" in words else 1):
+                    time.sleep(float(words["after"]) / naps)
                 pathlib.Path(ENV["DILOCO_RUN"], f"saved-{ENV['DILOCO_LEARNER']}").touch()
 
 

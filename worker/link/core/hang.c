@@ -7,6 +7,7 @@
 
 #define FIRST_STEPS 3 /* Until then, nothing is known about the length of a step. */
 #define FIRST_STEPS_FACTOR 20
+#define AFTER_TRAINING_FACTOR 7
 #define BUSY_FACTOR 120
 #define MARGIN 4 /* A limit is this many times the longest pause, and a warning comes at a quarter of `limit_ns`. */
 /* Monitoring threads and polling data loaders stay below these. */
@@ -52,7 +53,8 @@ static void advance(struct wk_hang *hang, const struct wk_hang_sample *sample)
     } else if (sample->waits_for_job || hang->declared_ns > 0) {
         hang->declared_ns -= DL_MIN(hang->declared_ns, ns);
         hang->gap_ns = hang->idle_ns = 0;
-    } else if (is_active(&hang->last, sample)) {
+    } else if (is_active(&hang->last, sample) ||
+               (hang->is_after_training && sample->activity.wakeups != hang->last.activity.wakeups)) {
         hang->gap_ns += ns;
         learn(hang, &hang->idle_ns, &hang->longest_idle_ns);
     } else {
@@ -79,7 +81,9 @@ void wk_hang_declare(struct wk_hang *hang, uint64_t step, int64_t pause_ns)
 enum wk_hang_verdict wk_hang_check(struct wk_hang *hang, const struct wk_hang_sample *sample)
 {
     advance(hang, sample);
-    int64_t idle_limit_ns = hang->limit_ns * (sample->step < FIRST_STEPS ? FIRST_STEPS_FACTOR : 1);
+    int64_t idle_limit_ns = hang->limit_ns * (hang->is_after_training      ? AFTER_TRAINING_FACTOR
+                                              : sample->step < FIRST_STEPS ? FIRST_STEPS_FACTOR
+                                                                           : 1);
     enum wk_hang_verdict idle = judge(hang->idle_ns, idle_limit_ns, hang->longest_idle_ns, hang->min_ns);
     enum wk_hang_verdict busy = judge(hang->gap_ns, BUSY_FACTOR * hang->limit_ns, hang->longest_gap_ns, hang->min_ns);
     if (idle == WK_HUNG || busy == WK_HUNG) {

@@ -7,6 +7,9 @@
  *     idle time without a step    `limit_ns`, or 20 times that during the first steps
  *     any time without a step     120 times `limit_ns`, for a loop that spins
  *
+ * After training, no step comes. A script may then poll a service or log slowly, so any wake-up counts as activity, and
+ * the idle limit is 7 times `limit_ns`.
+ *
  * Pure; owned by one thread at a time. */
 #ifndef DL_WORKER_LINK_CORE_HANG_H
 #define DL_WORKER_LINK_CORE_HANG_H
@@ -42,6 +45,7 @@ struct wk_hang {
     int64_t declared_ns;    /* What is left of a declared pause, */
     uint64_t declared_step; /* which follows this step. */
     bool is_reported;
+    bool is_after_training;
 };
 
 enum wk_hang_verdict { WK_PROGRESSING, WK_SUSPECT /* Once between two steps. */, WK_HUNG };
