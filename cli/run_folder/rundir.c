@@ -153,6 +153,8 @@ enum dl_rc op_rundir_complete(const struct op_rundir *dir, uint32_t shards, stru
         op_rundir_path(dir, name, path);
         rc = make_folder(path, err);
     }
+    op_rundir_path(dir, ".gitignore", path); /* `git add .` would take the run's secret. */
+    rc = rc == DL_OK && access(path, F_OK) != 0 ? op_rundir_write(dir, ".gitignore", "*\n", 0666, err) : rc;
     return rc == DL_OK ? complete_history(dir, err) : rc;
 }
 

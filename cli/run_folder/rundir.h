@@ -34,7 +34,7 @@ DL_MUST_CHECK enum dl_rc op_rundir_create(const char *wanted, const char *job, u
 /* Finds the folder of a run to resume, without changing it. DL_ENOTFOUND: it holds no run. */
 DL_MUST_CHECK enum dl_rc op_rundir_resume(const char *wanted, struct op_rundir *out, struct dl_err *err);
 
-/* Creates what a new run, or one of an older version, lacks: subfolders and the history file. */
+/* Creates what a new run, or one of an older version, lacks: subfolders, .gitignore and the history file. */
 DL_MUST_CHECK enum dl_rc op_rundir_complete(const struct op_rundir *dir, uint32_t shards, struct dl_err *err);
 
 /* Holds the folder against another supervisor for as long as `*fd` is open. DL_EEXISTS: one has it. */

@@ -57,7 +57,9 @@ static enum dl_rc check_command(const struct op_listing *listing, char *const *c
 enum dl_rc op_submit_code_pack(struct op_submission *submission, char *const *command, struct dl_err *err)
 {
     struct op_listing listing;
-    enum dl_rc rc = op_listing_make(stderr, &listing, err);
+    char *const requirements[] = {(char *)submission->requirements, NULL};
+    char *const *const commands[] = {command, requirements, submission->evaluator, NULL};
+    enum dl_rc rc = op_listing_make(commands, stderr, &listing, err);
     rc = rc == DL_OK ? check_command(&listing, command, err) : rc;
     rc = rc == DL_OK && submission->evaluator != NULL ? check_command(&listing, submission->evaluator, err) : rc;
     rc =

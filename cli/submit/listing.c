@@ -25,6 +25,8 @@
 #define ENTRIES_SEARCHED_MAX 1000 /* For Python code in an ignored folder, which may be a data set. */
 #define IGNORED_SHOWN_MAX 20
 #define LARGEST_SHOWN 5
+#define TAG_BYTES 2 /* "? " for a file that Git does not track. */
+#define UNTRACKED_SHOWN_MAX 20
 #define EXIT_NOT_FOUND 127
 #define GIT_NS (300 * DL_NS_PER_SECOND)
 #define DOWNLOAD_FOLDER ".diloco-download"            /* A download that was interrupted. */
@@ -37,6 +39,7 @@ struct walk {
     char root[PATH_MAX];    /* The working folder's real path, with a slash at its end. */
     char noticed[PATH_MAX]; /* The last run folder or export that got a notice. */
     uint32_t ignored_shown;
+    bool has_no_repository;
 };
 
 static bool has_entry(const char *folder, const char *name)
@@ -149,18 +152,19 @@ static enum dl_rc run_git(const struct walk *walk, const char *folder, const cha
     return dl_err_set(err, has_none ? DL_EGONE : DL_EIO, "git cannot list the files of %s: %s", folder, said);
 }
 
-/* `*names` gets paths relative to `folder`, each ending with a zero byte. With `lists_ignored` they are what Git
- * ignores, and a folder, which ends with a slash, stands for all that it holds. */
-static enum dl_rc ask_git(const struct walk *walk, const char *folder, bool lists_ignored, char **names, size_t *size,
+/* `*names` gets paths relative to `folder`, each after a tag of TAG_BYTES and ending with a zero byte. With
+ * `lists_ignored` they are what Git ignores, and a folder, which ends with a slash, stands for all that it holds. */
+static enum dl_rc ask_git(struct walk *walk, const char *folder, bool lists_ignored, char **names, size_t *size,
                           struct dl_err *err)
 {
     const char *which = lists_ignored ? "--ignored" : "--cached";
     const char *how = lists_ignored ? "--directory" : "--exclude=__pycache__/";
 #define GIT "/usr/bin/env", "LC_ALL=C", "git"
-#define LIST "ls-files", "-z", "--others", "--exclude-standard", which, how, NULL
+#define LIST "ls-files", "-z", "-t", "--others", "--exclude-standard", which, how, NULL
     char path[PATH_MAX];
     enum dl_rc rc = run_git(walk, folder, (const char *const[]){GIT, LIST}, err);
     if (rc == DL_EGONE) { /* An empty repository stands in. After any other failure it would miss the ignore rules. */
+        walk->has_no_repository = true;
         dl_path_join(walk->scratch, "git", path);
         rc = run_git(walk, folder, (const char *const[]){GIT, "init", "--quiet", "--bare", path, NULL}, err);
         rc = rc == DL_OK
@@ -193,7 +197,7 @@ static enum dl_rc name_ignored_code(struct walk *walk, const char *prefix, struc
     enum dl_rc rc = ask_git(walk, prefix[0] != 0 ? prefix : ".", true, &names, &size, err);
     for (const char *name = names; rc == DL_OK && name < names + size; name += strlen(name) + 1) {
         char path[PATH_MAX];
-        snprintf(path, sizeof path, "%s%s", prefix, name);
+        snprintf(path, sizeof path, "%s%s", prefix, name + TAG_BYTES);
         bool is_hidden = path[0] == '.' || strstr(path, "/.") != NULL;
         bool is_code = fnmatch("*.py", path, 0) == 0 || (fnmatch("*/", path, 0) == 0 && has_python(path));
         if (is_code && !is_hidden && !is_generated(walk, path) && walk->ignored_shown++ < IGNORED_SHOWN_MAX) {
@@ -204,7 +208,8 @@ static enum dl_rc name_ignored_code(struct walk *walk, const char *prefix, struc
 }
 
 /* Any part of the path may be a link, because Git still lists the files of a tracked folder that became one. */
-static enum dl_rc add_file(struct walk *walk, const char *path, const struct stat *info, struct dl_err *err)
+static enum dl_rc add_file(struct walk *walk, const char *path, const struct stat *info, bool is_tracked,
+                           struct dl_err *err)
 {
     struct op_listing *listing = walk->listing;
     DL_AUTO_FREE char *real = realpath(path, NULL);
@@ -225,7 +230,8 @@ static enum dl_rc add_file(struct walk *walk, const char *path, const struct sta
     listing->files[listing->count++] = (struct op_file){.path = dl_take(copy),
                                                         .target = dl_take(target),
                                                         .bytes = (uint64_t)info->st_size,
-                                                        .is_executable = (info->st_mode & S_IXUSR) != 0};
+                                                        .is_executable = (info->st_mode & S_IXUSR) != 0,
+                                                        .is_tracked = is_tracked};
     listing->bytes += (uint64_t)info->st_size;
     return DL_OK;
 }
@@ -240,13 +246,14 @@ static enum dl_rc add_folder(struct walk *walk, const char *prefix, uint32_t dep
     for (const char *name = names; rc == DL_OK && name < names + size; previous = name, name += strlen(name) + 1) {
         char path[PATH_MAX];
         struct stat info;
-        int length = snprintf(path, sizeof path - 1, "%s%s", prefix, name);
+        int length = snprintf(path, sizeof path - 1, "%s%s", prefix, name + TAG_BYTES);
         if (length >= (int)sizeof path - 1) {
             return dl_err_set(err, DL_EINVAL, "the path %.200s... is too long", path);
         }
         bool exists = lstat(path, &info) == 0, is_deleted = !exists && errno == ENOENT;
         /* Git lists a file once for each side of a merge conflict, and also lists deleted files. */
-        if (is_deleted || strcmp(name, previous) == 0 || strcmp(name, "./") == 0 || is_generated(walk, path)) {
+        if (is_deleted || strcmp(name, previous) == 0 || strcmp(name + TAG_BYTES, "./") == 0 ||
+            is_generated(walk, path)) {
             continue;
         }
         bool is_link = exists && S_ISLNK(info.st_mode), is_there = is_link ? stat(path, &info) == 0 : exists;
@@ -258,7 +265,7 @@ static enum dl_rc add_folder(struct walk *walk, const char *prefix, uint32_t dep
         } else if (op_credentials_match_name(path)) {
             fprintf(walk->notices, "leaving out %s: it may hold credentials (use a Secret and --env-from)\n", path);
         } else {
-            rc = add_file(walk, path, &info, err);
+            rc = add_file(walk, path, &info, name[0] != '?', err);
         }
     }
     return rc == DL_OK ? name_ignored_code(walk, prefix, err) : rc;
@@ -303,6 +310,67 @@ static void remove_stray_links(struct op_listing *listing, FILE *notices)
     }
 }
 
+static bool is_code(const char *path)
+{
+    static const char *const patterns[] = {
+        "*.py",  "*.py[ix]", "*.sh",           "*.[ch]",    "*.[ch]pp",          "*.cc",      "*.cu",
+        "*.cuh", "py.typed", "pyproject.toml", "setup.cfg", "requirements*.txt", ".gitignore"};
+    const char *slash = strrchr(path, '/');
+    bool matches = false;
+    for (size_t i = 0; i < DL_COUNT_OF(patterns); i++) {
+        matches = matches || fnmatch(patterns[i], slash != NULL ? slash + 1 : path, 0) == 0;
+    }
+    return matches;
+}
+
+/* Whether a word, or the value of `--option=value`, is the file or a folder above it. */
+static bool is_named(char *const *const *commands, const char *path)
+{
+    for (; *commands != NULL; commands++) {
+        for (char *const *at = *commands; *at != NULL; at++) {
+            const char *word = strchr(*at, '=') != NULL ? strchr(*at, '=') + 1 : *at;
+            word += strncmp(word, "./", 2) == 0 ? 2 : 0;
+            size_t length = strlen(word);
+            if (length > 0 && strncmp(word, path, length) == 0 &&
+                (path[length] == 0 || path[length] == '/' || word[length - 1] == '/')) {
+                return true;
+            }
+        }
+    }
+    return false;
+}
+
+static bool is_unasked(const struct op_file *file, char *const *const *commands)
+{
+    return !file->is_tracked && !is_code(file->path) && !is_named(commands, file->path);
+}
+
+static void name_unasked(const struct op_listing *listing, char *const *const *commands, const char *verb,
+                         const char *advice, FILE *notices)
+{
+    uint32_t count = 0;
+    for (const struct op_file *file = listing->files; file < listing->files + listing->count; file++) {
+        if (is_unasked(file, commands) && count++ < UNTRACKED_SHOWN_MAX) {
+            fprintf(notices, "%s %s: %s\n", verb, file->path, advice);
+        }
+    }
+    if (count > UNTRACKED_SHOWN_MAX) {
+        fprintf(notices, "%s %u more such files\n", verb, count - UNTRACKED_SHOWN_MAX);
+    }
+}
+
+/* Data and notes lie around in a working folder, and whoever may view the namespace can read what is shipped. */
+static void remove_untracked(struct op_listing *listing, char *const *const *commands, FILE *notices)
+{
+    name_unasked(listing, commands, "leaving out", "Git does not track it (if the script needs it, use `git add`)",
+                 notices);
+    for (size_t i = listing->count; i-- > 0;) {
+        if (is_unasked(&listing->files[i], commands)) {
+            remove_file(listing, i);
+        }
+    }
+}
+
 static int by_path(const void *a, const void *b)
 {
     return strcmp(((const struct op_file *)a)->path, ((const struct op_file *)b)->path);
@@ -330,7 +398,7 @@ enum dl_rc op_listing_refuse(struct op_listing *listing, size_t packed_bytes, FI
         listing->count, OP_CODE_MIB_MAX, OP_CODE_UNPACKED_MIB_MAX, OP_CODE_FILES_MAX);
 }
 
-enum dl_rc op_listing_make(FILE *notices, struct op_listing *out, struct dl_err *err)
+enum dl_rc op_listing_make(char *const *const *commands, FILE *notices, struct op_listing *out, struct dl_err *err)
 {
     const char *temporary = getenv("TMPDIR");
     struct walk walk = {.listing = out, .notices = notices};
@@ -352,11 +420,17 @@ enum dl_rc op_listing_make(FILE *notices, struct op_listing *out, struct dl_err 
     }
     qsort(out->files, out->count, sizeof *out->files, by_path);
     remove_stray_links(out, notices); /* A link to an ignored data set must not count toward the limit. */
+    if (!walk.has_no_repository) {
+        remove_untracked(out, commands, notices);
+    }
     if (out->bytes > BYTES_MAX || out->count > OP_CODE_FILES_MAX) {
         return op_listing_refuse(out, 0, notices, err);
     }
     rc = remove_credentials(out, notices, err);
     remove_stray_links(out, notices);
+    if (walk.has_no_repository) { /* Nothing tells data from configuration files here. */
+        name_unasked(out, commands, "shipping", "if the script does not need it, list it in .gitignore", notices);
+    }
     return rc;
 }
 

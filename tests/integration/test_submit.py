@@ -168,7 +168,7 @@ def test_ignored_files_and_credentials_stay_behind(build):
             check(f"leaving out {name}: " in me.done.stderr, f"no notice for {name}: {me.done.stderr}")
         me.git("init")
         me.write({"deleted.py": "", "vendor/a.py": ""})
-        me.git("add", "deleted.py", ".env")
+        me.git("add", "deleted.py", ".env", "job.yaml", "lib/keep.log")
         (me.folder / "deleted.py").unlink()
         me.git("init", "vendor")
         check(me.shipped() == kept | {"vendor/a.py"}, f"in a repository: {me.shipped() ^ kept}")
@@ -194,15 +194,37 @@ def test_credentials_that_the_product_wrote_stay_behind(build):
         }
         me.write(copies)
         check(me.shipped() == {"job.yaml", "train.py"}, me.shipped())
-        for name in ("lab.invitation", "out/first/", *copies):
+        for name in ("lab.invitation", *copies):
             check(f"leaving out {name}: " in me.done.stderr, f"no notice for {name}: {me.done.stderr}")
+        (me.folder / "out/first/.gitignore").rename(me.folder / "out/ignored")  # Earlier releases wrote none.
+        check("out/first/token" not in me.shipped() and "leaving out out/first/: " in me.done.stderr, me.done.stderr)
+        (me.folder / "out/ignored").rename(me.folder / "out/first/.gitignore")
+        me.git("init")
+        me.git("add", ".")
+        check(b"out/first" not in (me.folder / ".git/index").read_bytes(), "Git has staged the run's folder")
+
+
+def test_untracked_data_stays_behind(build):
+    named = {"conf/a.yaml": "", "one.json": "", "pins.in": ""}
+    private = {"patients.csv": "", "conf2/notes.txt": "", "one.json.bak": ""}
+    with project(build, {"tracked.yaml": "", "new/module.py": "", **named, **private}) as me:
+        check(set(private) < me.shipped(), "outside a repository, files are missing")
+        check(all(f"shipping {name}: " in me.done.stderr for name in private), me.done.stderr)
+        me.git("init")
+        me.git("add", "tracked.yaml", "job.yaml")
+        command = ("python3", "train.py", "./conf", "--extra=one.json", ".")
+        parts = me.render("--requirements", "pins.in", command=command)[1]
+        with tarfile.open(fileobj=io.BytesIO(b"".join(parts.values()))) as archive:
+            shipped = set(archive.getnames())
+        check(shipped == {"job.yaml", "train.py", "tracked.yaml", "new/module.py", *named}, shipped)
+        check(set(re.findall("leaving out (.*): Git does not track", me.done.stderr)) == set(private), me.done.stderr)
 
 
 def test_links_ship_only_what_is_shipped_anyway(build):
     files = {".gitignore": "private.txt\n/lib\n", "private.txt": "", "lib/a.py": "", "../project-2/a.py": ""}
     with project(build, files) as me:
         me.git("init")
-        me.git("add", "--force", "lib/a.py")
+        me.git("add", "--force", "lib/a.py", "job.yaml")
         (me.folder / "lib").rename(me.folder.parent / "moved")
         links = {"lib": "../moved", "outside": "../project-2/a.py", "hop": "outside", "ignored": "private.txt"}
         for name, target in {**links, "config": ".git/config", "alias.py": "train.py"}.items():
