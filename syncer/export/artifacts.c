@@ -69,13 +69,30 @@ static bool is_changing(const struct sy_index *source, const char *name)
     return refusal != NULL && strcmp(refusal->reason, SY_CHANGING) == 0;
 }
 
+/* Users publish a model's folder, and a log has whatever a script has printed. */
+static bool is_log(const struct sy_entry *entry)
+{
+    return (SY_AREAS_OF_LOGS >> sy_area_of(entry->name) & 1) != 0;
+}
+
+static bool has_files(const struct sy_index *index)
+{
+    for (uint32_t i = 0; i < index->count; i++) {
+        if (!index->entries[i].is_gone && !is_log(&index->entries[i])) {
+            return true;
+        }
+    }
+    return false;
+}
+
 /* An earlier copy of a result that the job lacks stays, since it may be the only one. */
 static void remove_stale(const struct sy_index *source, struct sy_folder *export, FILE *warnings)
 {
     for (uint32_t i = 0; i < export->index.count; i++) {
         struct sy_entry entry = export->index.entries[i];
         struct dl_err err;
-        if (!sy_entry_is_file(&entry) || sy_index_find(source, SY_ENTRY_FILE, entry.name) != NULL ||
+        if (!sy_entry_is_file(&entry) ||
+            (!is_log(&entry) && sy_index_find(source, SY_ENTRY_FILE, entry.name) != NULL) ||
             sy_index_find(source, SY_ENTRY_LOST, entry.name) != NULL || is_changing(source, entry.name)) {
             continue;
         }
@@ -159,7 +176,7 @@ static void copy_files(struct sy_folder *source, struct sy_folder *export)
     for (uint32_t i = 0; i < source->index.count; i++) {
         struct sy_entry entry = source->index.entries[i];
         struct dl_err failure;
-        if (sy_entry_is_file(&entry) && copy_file(source, export, entry, &failure) != DL_OK &&
+        if (sy_entry_is_file(&entry) && !is_log(&entry) && copy_file(source, export, entry, &failure) != DL_OK &&
             sy_index_find(&source->index, SY_ENTRY_REFUSED, entry.name) == NULL) {
             entry.size = 0;
             snprintf(entry.writer, sizeof entry.writer, SY_WRITER_SCAN);
@@ -210,13 +227,13 @@ void sy_export_artifacts(const char *from, const char *out, uint64_t run, FILE *
     sy_folder_init(&source, dl_path_join(from, DL_ARTIFACTS_FOLDER, path));
     bool has_source = access(path, F_OK) == 0;
     enum dl_rc rc = scan(&source, &err);
-    rc = rc == DL_OK ? claim(out, run, source.index.count > source.index.gone, &err) : rc;
+    rc = rc == DL_OK ? claim(out, run, has_files(&source.index), &err) : rc;
     if (rc == DL_OK && has_source) {
         sy_folder_init(&export, dl_path_join(out, DL_ARTIFACTS_FOLDER, path));
         rc = sy_folder_lock(&export, source.now_ns, &err);
         rc = rc == DL_OK ? reconcile(&source, &export, warnings, &err) : rc;
     }
     if (rc < 0) {
-        fprintf(warnings, "warning: the export lacks the job's results and logs: %s\n", err.text);
+        fprintf(warnings, "warning: the export lacks the job's results: %s\n", err.text);
     }
 }
