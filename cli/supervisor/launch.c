@@ -241,6 +241,9 @@ static void advise_trainer(const struct op_supervisor *s, const struct op_child 
     /* PyTorch would take every core. */
     uint32_t threads = s->demand->threads / s->launch->share;
     op_environment_offer(environment, "OMP_NUM_THREADS", "%u", DL_MAX(threads, 1u));
+    /* A restarted learner need not compile again. Inductor and Triton keep their caches on a machine by themselves. */
+    op_environment_offer(environment, "JAX_COMPILATION_CACHE_DIR", "%s/jax-cache", s->dir.path);
+    op_environment_offer(environment, "JAX_PERSISTENT_CACHE_MIN_COMPILE_TIME_SECS", "0");
     op_environment_offer(environment, "PYTHONUNBUFFERED", "1"); /* Logs show what happens now. */
 }
 
