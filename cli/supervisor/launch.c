@@ -269,6 +269,8 @@ static void describe_ranks(const struct op_child *child, uint32_t rank, uint16_t
     op_environment_set(environment, "GROUP_RANK", "0"); /* All are on this machine. */
     op_environment_set(environment, "MASTER_ADDR", "127.0.0.1");
     op_environment_set(environment, "MASTER_PORT", "%u", port);
+    op_environment_offer(environment, "GLOO_SOCKET_IFNAME", "lo"); /* They would listen at the host's address. */
+    op_environment_offer(environment, "NCCL_SOCKET_IFNAME", "lo");
 }
 
 /* Launchers share one default port. An option of the user's comes later, and so wins. */
@@ -402,6 +404,9 @@ enum dl_rc op_launch_prepare_trainer(struct op_supervisor *s, struct dl_err *err
             op_devices_count_amd(OP_DEVICES_FOLDER, OP_DEVICES_DRM_FOLDER, getenv("ROCR_VISIBLE_DEVICES"));
     }
     snprintf(run, sizeof run, DL_ENV_RUN "=%s", s->dir.path);
+    char code[OP_PATH_MAX]; /* The Python package refuses other code than this records, so a resume accepts an edit. */
+    op_rundir_path(&s->dir, "code.json", code);
+    unlink(code);
     enum dl_rc rc = op_trainer_save(s->options->trainer, &s->dir, err);
     rc = rc == DL_OK ? prepare_results(s, err) : rc;
     return rc == DL_OK ? op_strays_guard((const char *const[]){run, NULL}, &s->launch->guard_fd, err) : rc;

@@ -10,7 +10,10 @@ from lib.pods import KEEPS_ARTIFACTS, pod_environment
 
 PACKAGE = pathlib.Path(__file__).resolve().parents[2] / "worker" / "python"
 SCRIPT = """
-import contextlib, os, time, torch, diloco
+import contextlib, os, tempfile, time, torch, diloco
+os.chdir(tempfile.mkdtemp())
+for name in ("earlier", "draft"):
+    open(name, "w").close()
 model, me = torch.nn.Embedding(16, 4), os.environ["DILOCO_UID"]
 optimizer = torch.optim.SGD(model.parameters(), lr=0.01)
 learner, out = diloco.Learner(model, data=False, optimizer=optimizer), diloco.results_dir()
@@ -41,6 +44,10 @@ if was_main and not learner.has_result:
     print(me, "goodbye", file=log)
 if learner.is_main:
     print(me, "final", file=log)
+    for name in ("out/model.pt", ".cache/token", "out/learner-2/checkpoint-9/optimizer.pt"):
+        os.makedirs(os.path.dirname(name), exist_ok=True)
+        open(name, "w").write(me)
+    os.rename("draft", "renamed")
 """
 
 
@@ -83,6 +90,8 @@ def test_the_next_main_learner_continues_the_results(build):
         check(lines[:len(first)] == first and lines[:len(kept)] == kept and lines[-1] == "c final", lines)
         check((stored / "results/best").read_text() == "a", "the best one was replaced")
         check(not (stored / "results/last-a").exists(), "a deleted file has come back")
+        saved = {str(path.relative_to(stored)) for path in stored.glob("results/workdir/**/*") if path.is_file()}
+        check(saved == {"results/workdir/out/model.pt", "results/workdir/renamed"}, f"from the working folder: {saved}")
         check(not (stored / "replaced").exists(), f"files were set aside: {list(stored.glob('replaced/**/*'))}")
 
 

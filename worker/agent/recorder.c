@@ -39,6 +39,9 @@ static const char plan_source[] = {
 static const char folder_source[] = {
 #embed "worker/python/diloco/_core/results_folder.py" suffix(, 0)
 };
+static const char working_folder_source[] = {
+#embed "worker/python/diloco/_core/working_folder.py" suffix(, 0)
+};
 static const char uploader_source[] = {
 #embed "worker/python/diloco/_core/uploader.py" suffix(, 0)
 };
@@ -114,6 +117,7 @@ static bool prepare_folder(struct recorder *recorder)
     recorder->log = openat(files, recorder->log_name, O_RDWR | O_CREAT | O_TRUNC | O_CLOEXEC, 0644);
     return recorder->log >= 0 && write_file(files, "diloco_agent/artifacts.py", client_source) &&
            write_file(files, "diloco_agent/results_plan.py", plan_source) &&
+           write_file(files, "diloco_agent/working_folder.py", working_folder_source) &&
            write_file(files, "diloco_agent/results_folder.py", folder_source) &&
            write_file(files, "diloco_agent/uploader.py", uploader_source);
 }

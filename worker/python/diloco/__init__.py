@@ -4,6 +4,7 @@ import importlib.util
 from typing import TYPE_CHECKING
 
 from ._core import last_words as _last_words, loader_lengths as _loader_lengths, run_warnings as _run_warnings
+from ._core import local_store as _local_store
 from ._core.library import Error, Interrupted, JobAbsent, JobFailed, Refused, in_job, log as _log
 from ._core.results import results_dir
 
@@ -22,6 +23,7 @@ __all__ = ["Error", "Evaluator", "Interrupted", "JobAbsent", "JobFailed", "Learn
 if in_job():
     _last_words.keep()
     _loader_lengths.watch()
+    _local_store.watch()
 _log.addFilter(_run_warnings.forward)
 
 # What needs PyTorch or another framework is imported on first use.

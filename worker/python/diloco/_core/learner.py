@@ -114,7 +114,7 @@ class BaseLearner(BaseMember):
 
     def _declare_pause(self, seconds: float) -> None:
         self._is_paused = seconds > SIGN_OF_LIFE_SECONDS
-        if self._link is not None and self.ended is None:
+        if self._link is not None and self._link.handle:  # Hang detection goes on after training.
             self._link.call("pause", seconds)
 
     def _show_life(self) -> None:

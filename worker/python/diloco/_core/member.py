@@ -12,7 +12,7 @@ import weakref
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from . import job, launcher, library, run_warnings
+from . import job, launcher, library, run_warnings, same_code, working_folder
 from .code import code_word
 from .library import Error
 from .orders import FAILED, PATIENCE, READ, RESULT, WRITE
@@ -78,6 +78,8 @@ class BaseMember:
         """Register the exchange's tensors, and join. `frozen` is the word of tensors.frozen_word."""
         if self.ranks.is_leader:
             try:
+                if role == library.LEARNER:
+                    same_code.check()
                 words = code_word() + frozen
                 self._open(role, trainer[:TRAINER_MAX - len(words)] + words, described, data, busy)
             except BaseException as error:
@@ -151,6 +153,8 @@ class BaseMember:
             result = work()
             if self.ended is None:
                 self.info.is_main = self._gate.admits(bool(self.info.is_main), result != library.CONTINUE)
+                if result == library.DONE and self.info.is_main:
+                    working_folder.mark_end_of_training()
             return result, b"" if result == library.CONTINUE else self._link.text().encode()
 
         changes = self.info.settings_changes

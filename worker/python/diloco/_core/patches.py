@@ -8,7 +8,8 @@ from collections.abc import Callable
 from typing import Any
 
 PATCHES = {  # With the module that says why.
-    "sys.meta_path": "loader_lengths", "sys.excepthook": "last_words",
+    "sys.meta_path": "loader_lengths, local_store", "sys.excepthook": "last_words",
+    "torch.distributed.rendezvous.TCPStore": "local_store",
     "DataLoader.__len__": "loader_lengths", "BatchSampler.__len__": "loader_lengths",
     "signal.signal": "notice, member, _trainers.driver", "os.register_at_fork": "notice",
     "BaseProcess.start": "loader_workers", "forkserver.connect_to_new_process": "loader_workers",

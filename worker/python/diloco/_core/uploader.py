@@ -13,6 +13,7 @@ written after training. Its arguments are the pod's folder and the name of the c
       main          has the process ID of a learner that the job has made its main one, and a number for that term
       current       has the same once the folder is current
       step          changes while a learner trains
+      trained       has the main learner's working folder, once training has succeeded (working_folder.py)
       signaled      lists the results that were open for writing whenever the pod got a signal (common/open_files.h)
       PID.process   stands for a process of the script, and says "ended" or "failed" once it shuts down
 
@@ -30,6 +31,7 @@ import threading
 import time
 from pathlib import Path
 
+from . import working_folder
 from .artifacts import Client, RefusedError, UnsupportedError
 from .results_folder import Results, replace_text, stamp_of
 from .results_plan import Stamp, Urgency
@@ -204,6 +206,7 @@ class Pod:
     def end(self) -> None:
         """The log comes first, since a preemption may leave little time."""
         results, self._client.patience, is_reachable = self._results, LAST_SECONDS, True
+        working_folder.collect(self._folder)
         results.scan()  # This reads the exit code.
         try:
             self._logs.store(self.code)
