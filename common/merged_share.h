@@ -20,7 +20,6 @@
 /* What follows the ids in the warnings about broken learners. */
 #define DL_WARNING_PULLED "pulled the model away"
 #define DL_WARNING_IDLE "moves nothing"
-#define DL_WARNING_COUNT "reports far more tokens than before"
 /* How a shard begins to say that no learner moves its fragments. */
 #define DL_WARNING_STOPPED "no learner's optimizer changes the weights"
 /* How the warning about an overdue fragment begins, and one of its causes. */

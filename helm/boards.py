@@ -18,7 +18,7 @@ JOB_PANELS = [
                              ("max(diloco_quorum_need{%s})", "quorum")]),
     ("Where the learners' time goes", "percentunit", 8, [("max(diloco_goodput_ratio{%s})", "computing"),
                                                          ("max by (for) (diloco_waiting_ratio{%s})", "waiting: {{for}}")]),
-    ("Progress", "percentunit", 8, [("max(diloco_tokens_total{%s}) / max(diloco_token_budget{%s})", "of the token budget")]),
+    ("Progress", "percentunit", 8, [("max(diloco_counted_tokens{%s}) / max(diloco_token_budget{%s})", "of the token budget")]),
     ("Tokens a second, by learner", "short", 8, [("max by (learner) (diloco_learner_tokens_per_second{%s})", "learner {{learner}}")]),
     ("Tokens a second, by pool and site", "short", 8,
      [("sum by (pool, site) (max by (learner, pool, site) (diloco_learner_tokens_per_second{%s}))", "{{pool}} {{site}}")]),

@@ -132,6 +132,7 @@ bool sim_failover_decide(struct sim_world *world, uint32_t shard)
         .first_version = sy_election_first_version(election, record->version, syncer->term - record->term),
         .seeder_nonce = election->winner.nonce};
     syncer->totals = record->totals;
+    syncer->totals.has_fragment_tokens = false; /* A real record has none. */
     syncer->saved_ns = record->written_ns;
     syncer->incarnation_count = record->incarnation_count;
     memcpy(syncer->incarnations, record->incarnations, record->incarnation_count * sizeof *syncer->incarnations);

@@ -133,10 +133,11 @@ void sim_syncer_settle(struct sim_world *world, uint32_t shard)
     }
     struct sy_core_totals totals;
     sy_core_get_totals(syncer->core, &totals);
-    if (totals.tokens > world->tokens || totals.tokens < syncer->totals.tokens) {
+    if (totals.tokens > totals.tokens_trained || totals.tokens_trained > world->tokens ||
+        totals.tokens_trained < syncer->totals.tokens_trained) {
         sim_fail(world, "shard %u: counts %llu tokens, trained %llu, saved %llu", shard,
-                 (unsigned long long)totals.tokens, (unsigned long long)world->tokens,
-                 (unsigned long long)syncer->totals.tokens);
+                 (unsigned long long)totals.tokens_trained, (unsigned long long)world->tokens,
+                 (unsigned long long)syncer->totals.tokens_trained);
     }
     if (sy_core_is_drained(syncer->core)) {
         sim_at(world, world->now_ns, SIM_SAVED, shard, 0, syncer->epoch, NULL);
@@ -183,6 +184,7 @@ void sim_syncer_start(struct sim_world *world, uint32_t shard)
     sy_core_restore_cut(syncer->core, syncer->durable_cut.id);
     syncer->cut = syncer->durable_cut;
     syncer->unheard = 0;
+    memset(syncer->unheard_tokens, 0, sizeof syncer->unheard_tokens);
     syncer->tokens_merged = syncer->totals.tokens_merged;
     if (syncer->incarnations == NULL) {
         syncer->incarnations = calloc(sy_core_members(syncer->core), sizeof *syncer->incarnations);
@@ -297,8 +299,10 @@ void sim_syncer_beat(struct sim_world *world, uint32_t shard)
         if (conn_of(world, shard, m) != NULL) {
             sim_failover_replicate(world, syncer->member_conns[m]);
             world->scratch.type = DL_WIRE_HEARTBEAT;
-            world->scratch.as.heartbeat = (struct dl_wire_heartbeat){
-                .step = view.furthest_step, .tokens = view.tokens, .sent_ns = (uint64_t)world->now_ns};
+            world->scratch.as.heartbeat = (struct dl_wire_heartbeat){.step = view.furthest_step,
+                                                                     .tokens = view.tokens,
+                                                                     .lead = view.lead,
+                                                                     .sent_ns = (uint64_t)world->now_ns};
             sim_transmit(world, syncer->member_conns[m], &world->scratch);
         }
     }

@@ -121,6 +121,9 @@ void sim_syncer_save(struct sim_syncer *syncer, int64_t now_ns, bool is_merge)
     sy_core_get_totals(syncer->core, &syncer->totals);
     syncer->totals.rounds_merged += syncer->unheard;
     syncer->totals.tokens_merged = syncer->tokens_merged;
+    for (uint32_t i = 0; i < SIM_FRAGMENTS_MAX; i++) {
+        syncer->totals.fragment_tokens[i] += syncer->unheard_tokens[i];
+    }
     syncer->incarnation_count = 0;
     for (uint32_t m = 0; m < sy_core_members(syncer->core); m++) {
         struct sy_core_incarnation *to = &syncer->incarnations[syncer->incarnation_count];
@@ -172,6 +175,7 @@ void sim_syncer_durable(struct sim_world *world, uint32_t shard, uint32_t local)
         }
         sim_cut_merged(world, fragment, syncer->durable[local].version, held->nonce, &held->push);
         syncer->tokens_merged += participants[k].merged_tokens;
+        syncer->unheard_tokens[local] += participants[k].counted_tokens;
     }
     sim_syncer_save(syncer, world->now_ns, count > 0);
     sim_at(world, world->now_ns + sim_ns(sim_uniform(&world->rng, 0, 0.01)), SIM_COMMITTED, shard, local, syncer->epoch,
@@ -189,6 +193,7 @@ void sim_syncer_committed(struct sim_world *world, uint32_t shard, uint32_t loca
     syncer->unheard -= syncer->durable[local].round > 0 ? 1 : 0;
     syncer->deltas[local][syncer->durable[local].version % SY_STREAM_KEPT_MAX] = syncer->durable[local];
     sy_core_on_delta(syncer->core, fragment, syncer->durable[local].codec);
+    syncer->unheard_tokens[local] = 0;
     sy_core_on_committed(syncer->core, world->now_ns, fragment, syncer->merge_ns[local], syncer->commit_ns[local]);
     sim_syncer_settle(world, shard);
 }

@@ -111,7 +111,7 @@ static void watch_steps(struct op_chaos_record *record, const struct dl_job_stat
         double still = (double)(now_ns - record->stepped_ns) * 1e-9;
         record->still_seconds_max = fmax(record->still_seconds_max, still);
     }
-    if (record->stepped_ns == 0 || (double)status->tokens > record->last.tokens) {
+    if (record->stepped_ns == 0 || (double)DL_MAX(status->tokens_trained, status->tokens) > record->last.tokens) {
         record->stepped_ns = now_ns;
     }
 }
@@ -120,7 +120,7 @@ static void take_times(struct op_chaos_record *record, const struct dl_job_statu
 {
     record->last = (struct op_chaos_times){.computed = status->computed_seconds,
                                            .possible = status->possible_seconds,
-                                           .tokens = (double)status->tokens,
+                                           .tokens = (double)DL_MAX(status->tokens_trained, status->tokens),
                                            .merged = status->tokens_merged};
     if (!record->has_first) {
         record->first = record->last;

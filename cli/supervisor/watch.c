@@ -102,7 +102,7 @@ static void follow_progress(struct op_supervisor *s)
         }
     }
     progress.result = DL_MAX(progress.result, s->outcome->progress.result); /* A restarted syncer has forgotten it. */
-    progress.finishing = progress.finishing || s->watch->view->progress >= 1;
+    progress.is_spent = s->watch->view->progress >= 1;
     progress.heard_ns = op_poller_heard_ns(s->poller);
     if (s->watch->has_heard_all_shards && !progress.finishing) { /* A finished run has more to train. */
         op_demand_set_script_finished(s, false);

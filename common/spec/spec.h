@@ -162,7 +162,7 @@ struct dl_sync_spec {
     double join_timeout_seconds; /* A learner's wait for its first state. */
     double finish_seconds;       /* At the end: bound of the last merges. */
     enum dl_merge_rule rule;     /* No field of the manifest: dl_rule_resolve sets it. */
-    /* Fields that the manifest leaves to the syncer (syncer/core/exchange/tuner.h). They hold the values for fast links. */
+    /* Fields that the manifest leaves to the syncer (syncer/core/exchange/tuner.h), with values for fast links. */
     struct dl_sync_tuned {
         bool interval, overlap, compression, broadcast_compression, apply, staleness_max, outer_rate;
         bool outer, method, fragments, layout; /* These are left to DL_RULE_ORTHOGONAL, and false with other rules. */

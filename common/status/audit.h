@@ -1,5 +1,5 @@
-/* dl_audit: what a run has actually done, as shard 0 reports it in the status. syncer/core/report/audit.h decides what is
- * worth a warning, and docs/dashboard.md explains each one.
+/* dl_audit: what a run has actually done, as shard 0 reports it in the status. syncer/core/report/audit.h decides what
+ * is worth a warning, and docs/dashboard.md explains each one.
  *
  * Pure; any thread. */
 #ifndef DL_COMMON_STATUS_AUDIT_H

@@ -75,6 +75,8 @@ const struct dl_record_field dl_job_record = DL_TABLE(
     DL_VALUE("round", round, SUM, METRIC("diloco_rounds_merged_total", "Rounds merged and committed.")),
     DL_VALUE("step", step, LARGEST, METRIC("diloco_step", "The job's inner steps, or the furthest learner's if that is more.")),
     DL_VALUE("tokens", tokens, LARGEST,
+             METRIC("diloco_counted_tokens", "Tokens that count for the budget. Lost work is taken off again.")),
+    DL_VALUE("tokensTrained", tokens_trained, LARGEST,
              METRIC("diloco_tokens_total", "Tokens trained by all learners, as they report.")),
     DL_VALUE("tokensMerged", tokens_merged, MEAN,
              METRIC("diloco_tokens_merged_total", "Tokens carried by merged pushes, averaged over fragments.")),

@@ -149,6 +149,7 @@ struct dl_job_status {
     uint64_t named_volume_bytes, named_bucket_bytes;     /* and the room that they take. */
     uint64_t round, step, tokens, token_budget;
     enum dl_budget_unit unit;
+    uint64_t tokens_trained;           /* `tokens` and the work that was lost. */
     double tokens_merged, tokens_lost; /* Lost NaN: the syncer does not report it. */
     uint64_t job_steps;                /* Those of `step` that are merged; 0: the syncer does not report it. */
     char stage[DL_STATUS_WORD_MAX];    /* As in training.stage, or "undecided"; empty: the merge rule has none. */

@@ -32,6 +32,7 @@
 #define TAPE(m) {"entries", DL_WIRE_KIND_TAPE, AT(m, entries), AT(m, count), 0, DL_WIRE_TAPE_MAX}
 #define HANDOVER(m) U8(m, handover.holding, 0, DL_HOLDING_HAS), U8(m, handover.moments, 0, DL_ORIGIN_SKIPPED), \
     U8(m, handover.essential, 0, DL_ORIGIN_FRESH)
+#define LEAD(m) COUNTER(m, lead.surplus), U8(m, lead.state, 0, DL_LEAD_UNCONFIRMED)
 #define FRAGMENT(m) U32(m, fragment, 0, DL_SPEC_FRAGMENTS_MAX - 1)
 #define CONTROL(name, fields) {name, fields, DL_COUNT_OF(fields), DL_WIRE_CONTROL_PAYLOAD_MAX, NULL, 0}
 #define EXTENDED(name, fields, options) \
@@ -108,6 +109,7 @@ static const struct dl_wire_field welcome_options[] = {
     U32(welcome, training, 0, DL_SPEC_LEARNERS_MAX),
     U64(welcome, session, 0, UINT64_MAX),
     TEXT(welcome, version),
+    LEAD(welcome),
 };
 
 static const struct dl_wire_field refuse_fields[] = {
@@ -233,6 +235,7 @@ static const struct dl_wire_field heartbeat_options[] = {
     HANDOVER(heartbeat),
     U8(heartbeat, asks_peers, 0, 1),
     TEXT(heartbeat, warning),
+    LEAD(heartbeat),
 };
 
 static const struct dl_wire_field goodbye_fields[] = {
@@ -302,6 +305,10 @@ static const struct dl_wire_field marker_fields[] = {
     TEXT(marker, proof),
     COUNTER(marker, step),
     COUNTER(marker, tokens),
+};
+
+static const struct dl_wire_field marker_options[] = {
+    COUNTER(marker, checkpoint_tokens),
 };
 
 /* A peer that is not there has empty texts. */
@@ -394,7 +401,7 @@ static const struct dl_wire_format formats[] = {
     [DL_WIRE_TAPE] = CONTROL("tape", tape_fields),
     [DL_WIRE_LEASE_REQUEST] = EXTENDED("lease_request", lease_request_fields, lease_request_options),
     [DL_WIRE_LEASE] = EXTENDED("lease", lease_fields, lease_options),
-    [DL_WIRE_MARKER] = CONTROL("marker", marker_fields),
+    [DL_WIRE_MARKER] = EXTENDED("marker", marker_fields, marker_options),
     [DL_WIRE_PEERS] = EXTENDED("peers", peers_fields, peers_options),
     [DL_WIRE_HELD] = EXTENDED("held", held_fields, held_options),
     [DL_WIRE_RECOVERED] = EXTENDED("recovered", recovered_fields, recovered_options),

@@ -191,6 +191,14 @@ extern const char *const dl_stop_result_names[]; /* Ends with NULL. */
 /* Whether the receiver is the job's main learner, which logs and saves. Learners heed only shard 0. */
 enum dl_main { DL_MAIN_UNKNOWN = 0, DL_MAIN_NO = 1, DL_MAIN_YES = 2 };
 
+/* How a shard's count of tokens relates to the job's, which is the lowest of all shards'. A syncer reports on itself,
+ * and a learner tells each shard what it has heard from the others. */
+enum dl_lead_state { DL_LEAD_UNKNOWN = 0, DL_LEAD_CONFIRMED = 1, DL_LEAD_UNCONFIRMED = 2 };
+struct dl_wire_lead {
+    uint64_t surplus; /* The shard's count exceeds the job's by so many tokens. */
+    uint8_t state;    /* enum dl_lead_state: whether the job may end on the counts of those shards. */
+};
+
 struct dl_wire_fragment {  /* One fragment as seen by a learner, or as held by the syncer. */
     uint32_t fragment;     /* Index in the job's layout. */
     uint64_t version;      /* Applied (learner) or current (syncer); 0: none yet. */
@@ -279,6 +287,7 @@ struct dl_wire_welcome {
     uint32_t training;
     uint64_t session;                  /* A random id with which this connection can be resumed; 0: it cannot. */
     char version[DL_WIRE_RELEASE_MAX]; /* The syncer's DL_VERSION. */
+    struct dl_wire_lead lead;
 };
 
 struct dl_wire_refuse {
@@ -420,7 +429,7 @@ static inline bool dl_wire_chunk_may_have_waited(const struct dl_wire_update *up
 struct dl_wire_heartbeat {
     uint64_t sequence;
     uint64_t step;   /* Syncer to learner: the ensemble's step. */
-    uint64_t tokens; /* Syncer to learner: trained by all. */
+    uint64_t tokens; /* Syncer to learner: the job's count. */
     /* Optional fields. Those between `sent_ns` and `main` are a learner's measurements. */
     uint64_t sent_ns; /* The sender's clock, for dl_meter. */
     uint64_t down_bytes_per_second;
@@ -434,6 +443,7 @@ struct dl_wire_heartbeat {
     struct dl_handover handover;
     uint8_t asks_peers;                /* 1: the learner has joined without a peer's state, and wants PEERS again. */
     char warning[DL_WIRE_WARNING_MAX]; /* To shard 0: what the trainer wants the job's owner to know. */
+    struct dl_wire_lead lead;
 };
 
 struct dl_wire_goodbye {
@@ -491,6 +501,8 @@ struct dl_wire_marker {
     uint64_t id;              /* Grows with every checkpoint of the job. */
     char proof[DL_MAC_BYTES]; /* Shows that a syncer has begun it. Learners pass it on as it is. */
     uint64_t step, tokens;    /* Where a learner was when it first heard of the checkpoint. */
+    /* Optional fields. */
+    uint64_t checkpoint_tokens; /* Those of the sending syncer's part. Learners pass it on. */
 };
 
 /* Learners that hold the ensemble's current state and serve it, the best first. */

@@ -346,6 +346,8 @@ void op_progress_read(struct op_job *job, const struct op_bucket *bucket, int64_
                                 .main = job->progress->shards[0].main,
                                 .keeping = job->progress->keeping,
                                 .is_keeping_unknown = awaits_first_answer(job, bucket)};
+    uint64_t budget = job->progress->view.token_budget;
+    out->is_spent = budget > 0 && op_progress_tokens(job) >= budget;
     bool has_state = job->progress->has_started_syncers && job->has_bucket;
     out->upload = has_state ? read_upload(job, bucket) : DL_FINAL_UPLOAD_NONE;
     for (uint32_t i = 0; i < job->wanted.shards; i++) {

@@ -3,6 +3,7 @@
 
 #include <math.h>
 
+#include "common/loss_levels.h"
 #include "common/mem.h"
 
 #define INTERVALS 3
@@ -12,8 +13,6 @@
 #define SAMPLES_MIN 8u
 #define SAMPLES_MAX 48u  /* Evidence that is still mixed by then is not gross. */
 #define REPEAT_STEPS 100 /* The syncers repeat the last loss of a script that reports it only now and then. */
-#define FAR_SHARE 0.5
-#define LOSS_NOISE 0.05 /* Near a loss of zero, a ratio says little. */
 
 static uint32_t count_losses(const struct op_evidence *evidence)
 {
@@ -59,7 +58,7 @@ void op_baseline_add(struct op_baseline *baseline, const struct op_evidence *evi
     for (uint32_t i = 0; i < count_losses(evidence); i++) {
         highest = fmax(highest, (double)evidence->losses[i]);
     }
-    baseline->loss_limit = fmax(baseline->loss_limit, highest + FAR_SHARE * fabs(mean) + LOSS_NOISE);
+    baseline->loss_limit = fmax(baseline->loss_limit, highest + dl_loss_margin(mean, DL_LOSS_TOLERABLE));
     baseline->loss = baseline->has_loss ? fmax(baseline->loss, mean) : mean;
     baseline->has_loss = true;
 }

@@ -363,6 +363,7 @@ struct op_final_main op_final_main_of(const struct dl_job_status *first_shard);
 /* What the syncers say of the job as a whole. */
 struct op_progress {
     bool finishing;              /* The budget is reached: learners are not replaced any more. */
+    bool is_spent;               /* The tokens are trained, but the job may still wait for a shard. */
     int result;                  /* enum dl_stop_result once the job has ended, else -1. */
     bool succeeded;              /* Some shard has ended with success: so will the others, once they are told. */
     enum dl_final_upload upload; /* The shards' states combined. */

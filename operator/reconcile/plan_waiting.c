@@ -63,9 +63,10 @@ bool op_planner_release_waiting(struct op_planner *planner)
         planner->waiting.main =
             learner != NULL && learner->is_main ? planner->learners[i].id + 1 : planner->waiting.main;
     }
+    bool is_spent = planner->progress->succeeded || planner->progress->is_spent || planner->wanted->is_budget_spent;
     if (op_planner_absent_shards(planner) == 0) {
         planner->waiting.since_ns = 0;
-    } else if (planner->waiting.since_ns == 0 && (planner->progress->succeeded || planner->wanted->is_budget_spent)) {
+    } else if (planner->waiting.since_ns == 0 && is_spent) {
         planner->waiting.since_ns = planner->now_ns;
     }
     if (planner->waiting.since_ns == 0 || !op_planner_is_due(planner, planner->waiting.since_ns + WAIT_NS)) {

@@ -1,7 +1,7 @@
 /* Limits what it costs to wait for a syncer at the end of a job.
  *
- * Once the budget is used, learners pause and keep their work until every shard has merged it. One learner's work is
- * enough for that, so after a quarter of an hour the others free their nodes. */
+ * Once the budget is used, learners pause and keep their work until every shard has merged it. After a quarter of an
+ * hour all but a quorum free their nodes. Their work is then trained again once the syncer is back. */
 #ifndef OP_RECONCILE_PLAN_WAITING_H
 #define OP_RECONCILE_PLAN_WAITING_H
 

@@ -51,7 +51,8 @@ static enum dl_rc read_totals(struct tape *tape, struct dl_err *err)
         " (SELECT max(wall_ns) FROM commits WHERE round > 0), t.tokens, t.tokens_merged, t.rounds_merged,"
         " (SELECT value FROM counters WHERE name = 'busy_ns'), (SELECT value FROM counters WHERE name = 'possible_ns'),"
         " coalesce((SELECT value FROM counters WHERE name = 'warmup_steps'),"
-        " (SELECT value FROM meta WHERE key = 'warmup_steps')), (SELECT max(seq) > count(*) FROM events) FROM totals t",
+        " (SELECT value FROM meta WHERE key = 'warmup_steps')), (SELECT max(seq) > count(*) FROM events),"
+        " coalesce((SELECT value FROM counters WHERE name = 'tokens_trained'), t.tokens) FROM totals t",
         &row, err);
     if (rc != DL_OK) {
         return rc;
@@ -68,13 +69,13 @@ static enum dl_rc read_totals(struct tape *tape, struct dl_err *err)
     tape->first_ns = sqlite3_column_int64(row, 0);
     double seconds = (double)(sqlite3_column_int64(row, 1) - tape->first_ns) / 1e9;
     tape->busy_seconds = sqlite3_column_double(row, 5) / 1e9;
-    double tokens = sqlite3_column_double(row, 2);
+    double tokens = sqlite3_column_double(row, 9);
     past->truth = (struct sim_outcome){.seconds = seconds,
                                        .tokens_per_second = tokens / seconds,
                                        .goodput = sqlite3_column_double(row, 5) / sqlite3_column_double(row, 6),
                                        .merged = sqlite3_column_double(row, 3) / tokens,
                                        .rounds = sqlite3_column_double(row, 4)};
-    past->tokens = (uint64_t)tokens;
+    past->tokens = (uint64_t)sqlite3_column_double(row, 2);
     past->warmup_steps = (uint32_t)sqlite3_column_int64(row, 7);
     return DL_OK;
 }
@@ -195,7 +196,8 @@ static void take_steps(struct tape *tape)
         past->learner[n].step_seconds =
             tape->steps[n] > 0 ? tape->alive[n] / tape->steps[n] * tape->busy_seconds / alive : 0;
     }
-    past->step_tokens = (uint64_t)DL_MAX((double)past->tokens / DL_MAX(steps, 1) + 0.5, 1);
+    past->step_tokens =
+        (uint64_t)DL_MAX(past->truth.tokens_per_second * past->truth.seconds / DL_MAX(steps, 1) + 0.5, 1);
 }
 
 static int by_size(const void *a, const void *b)

@@ -95,11 +95,12 @@ enum dl_rc sim_past_predict(const struct sim_past *past, uint64_t seed, struct s
         struct sy_core_view view;
         look(world, &view);
         double seconds = (double)sim_world_now(world) / 1e9;
-        *out = (struct sim_outcome){.seconds = seconds,
-                                    .tokens_per_second = (double)view.tokens / seconds,
-                                    .goodput = view.goodput,
-                                    .merged = view.tokens > 0 ? (double)view.tokens_merged / (double)view.tokens : 0,
-                                    .rounds = (double)view.rounds_merged};
+        *out = (struct sim_outcome){
+            .seconds = seconds,
+            .tokens_per_second = (double)view.tokens_trained / seconds,
+            .goodput = view.goodput,
+            .merged = view.tokens_trained > 0 ? (double)view.tokens_merged / (double)view.tokens_trained : 0,
+            .rounds = (double)view.rounds_merged};
     }
     sim_world_free(world);
     return rc;

@@ -64,7 +64,7 @@ static double share_of(const struct sim_world *world)
 {
     struct sy_core_view view;
     sy_core_view(sim_world_core(world, 0), 0, &view);
-    double decided = fmax((double)(view.tokens_merged + view.tokens_lost), (double)view.tokens / 2);
+    double decided = fmax((double)(view.tokens_merged + view.tokens_lost), (double)view.tokens_trained / 2);
     return decided > 0 ? (double)view.tokens_merged / decided : 0;
 }
 

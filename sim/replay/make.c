@@ -121,8 +121,8 @@ static enum dl_rc prepare_input(struct sim_replay *replay, const struct sim_comm
                                          .has_tail = packing.tail_codec != packing.codec,
                                          .skips_buffers = push->skips_buffers,
                                          .spread = push->spread};
-    /* The syncer may have given the push less weight than the rules do (syncer/core/trust/guard.h). The tape has that weight,
-     * and the hash of the new version shows whether it is right. */
+    /* The syncer may have given the push less weight than the rules do (syncer/core/trust/guard.h). The tape has that
+     * weight, and the hash of the new version shows whether it is right. */
     bool weights = !(push->weight >= 0 && push->weight <= weight);
     if (weights || norm != push->norm) {
         char tape[SIM_VALUE_MAX], now[SIM_VALUE_MAX];

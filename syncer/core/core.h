@@ -1,5 +1,7 @@
 /* sy_core: what a syncer shard decides. Membership, rounds, quorum, grace window, weights, pacing, warm-up, completion.
  *
+ * README.md in this folder says where each decision is made.
+ *
  * Pure: it is given an event and the time, and queues actions; it opens no socket, reads no clock, starts
  * no thread and, once made, allocates nothing. The same code runs behind the server, in replay and in
  * simulation. Owned by one thread.
@@ -53,10 +55,12 @@ struct sy_participant {
     uint64_t round; /* The round that the push names; an earlier one if it was late. */
     struct dl_push_facts facts;
     double weight;
-    double trimmed;         /* Share of the push's length that is not merged; 0: all of it is. */
-    double norm;            /* Length of the push, as the shell measured it. */
-    uint64_t merged_tokens; /* The part of facts.tokens that reaches the model. */
-    uint64_t sum;           /* Equal for pushes that came as one sum; 0: it came by itself. */
+    double trimmed;          /* Share of the push's length that is not merged; 0: all of it is. */
+    double norm;             /* Length of the push, as the shell measured it. */
+    uint64_t merged_tokens;  /* The part of facts.tokens that reaches the model, as the tape shows it. */
+    uint64_t counted_tokens; /* What the merge adds to the fragment's count (budget/count.h). */
+    bool is_overwritten;     /* Its learner has applied a later version since. */
+    uint64_t sum;            /* Equal for pushes that came as one sum; 0: it came by itself. */
 };
 
 enum sy_action_type {
@@ -142,8 +146,12 @@ void sy_core_set_layout(struct sy_core *core, const struct dl_layout *layout, ui
 struct sy_core_totals { /* Counters over the whole job. */
     uint64_t next_round, next_admission;
     uint64_t rounds_merged;
-    uint64_t tokens;
-    uint64_t tokens_merged; /* Summed over the shard's fragments. */
+    uint64_t tokens;                                 /* As sy_core_view.tokens_held. */
+    uint64_t tokens_surplus;                         /* The part of them that the other shards are not known to hold. */
+    uint64_t tokens_trained;                         /* 0: unknown. */
+    uint64_t tokens_merged;                          /* Summed over the shard's fragments. */
+    bool has_fragment_tokens;                        /* Otherwise every fragment is taken to hold `tokens`. */
+    uint64_t fragment_tokens[DL_SPEC_FRAGMENTS_MAX]; /* What is merged of each count, in the order of the shard's. */
     uint64_t step, joins, refusals;
     uint32_t warmup_steps;         /* As measured; 0: not measured. */
     uint64_t busy_ns, possible_ns; /* Goodput: their ratio, over the times at which a syncer was there. */
@@ -343,8 +351,9 @@ void sy_core_on_scale(struct sy_core *core, int64_t now_ns, uint32_t learners);
 /* Ask everyone to stop: SUCCEEDED and REQUESTED merge once more first (bounded by
  * sync.finishSeconds), FAILED at once. */
 void sy_core_on_stop_request(struct sy_core *core, int64_t now_ns, enum dl_stop_result result, const char *text);
-/* Whether this shard has merged nothing for long, and lacks much of the job's training, as just after an outage. */
-bool sy_core_is_behind(const struct sy_core *core);
+/* Call once for each CUT of an automatic checkpoint. Whether this shard's weights hold the same span of work as the
+ * other shards' parts of it. Just after an outage they do not. */
+bool sy_core_joins_checkpoint(struct sy_core *core);
 /* Tells how many tokens another shard has counted. This one fails if it has missed many of them. */
 void sy_core_set_job_tokens(struct sy_core *core, uint64_t tokens);
 /* After the end: whether somebody may still come for the last versions, as a learner that was lost shortly before. */
@@ -438,11 +447,15 @@ struct sy_core_view {
     enum dl_stage stage;    /* and this is in force. */
     bool is_stage_ambiguous;
     uint64_t rounds_merged;
-    uint64_t tokens;         /* Trained by all incarnations, as reported, each token once. */
-    uint64_t tokens_merged;  /* Carried by merged pushes, averaged over the shard's fragments. */
-    uint64_t tokens_lost;    /* Overwritten, rejected or gone with their process; averaged likewise. */
-    struct sy_tuning tuning; /* The settings in force. */
-    double goodput;          /* Learner time spent computing / (larger of learners.replicas and connected, x time). */
+    uint64_t tokens;          /* The job's count (budget/count.h). It falls when work is lost. */
+    struct dl_wire_lead lead; /* This shard's count beside it, for the learners. */
+    bool awaits_shard;        /* Another shard is away, or has yet to merge the work of its outage. */
+    uint64_t tokens_held;     /* This shard's count for checkpoints and for the verdicts on them. */
+    uint64_t tokens_trained;  /* By all incarnations, as far as it is believed, including lost work. */
+    uint64_t tokens_merged;   /* Carried by merged pushes, averaged over the shard's fragments. */
+    uint64_t tokens_lost;     /* Overwritten, rejected or gone with their process; averaged likewise. */
+    struct sy_tuning tuning;  /* The settings in force. */
+    double goodput;           /* Learner time spent computing / (larger of learners.replicas and connected, x time). */
     double computed_seconds, possible_seconds; /* What goodput is the ratio of. */
     /* Shares of the learners' time in which steps were held up: until others had come as far, and for merges. */
     double waiting_others, waiting_merges;

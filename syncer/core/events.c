@@ -20,10 +20,14 @@ void sy_core_on_heartbeat(struct sy_core *core, int64_t now_ns, uint32_t m, cons
     sy_event(core, now_ns);
     assert(m < core->shard.slots);
     sy_peers_heartbeat(&core->peers, m, heartbeat);
-    if (sy_is_learner(&core->roster.members[m]) && sy_rules_of(&core->exchange, m)->keeps_work) {
-        sy_links_heartbeat(&core->links, m, heartbeat);
-        sy_settle(core);
+    if (!sy_is_learner(&core->roster.members[m])) {
+        return;
     }
+    if (sy_rules_of(&core->exchange, m)->keeps_work) {
+        sy_links_heartbeat(&core->links, m, heartbeat);
+    }
+    sy_other_shards_report(&core->others, m, heartbeat->lead, sy_count_interval_tokens(&core->count));
+    sy_settle(core);
 }
 
 void sy_core_on_evaluation(struct sy_core *core, int64_t now_ns, uint32_t member,
@@ -272,14 +276,9 @@ void sy_core_on_stop_request(struct sy_core *core, int64_t now_ns, enum dl_stop_
     sy_settle(core);
 }
 
-bool sy_core_is_behind(const struct sy_core *core)
-{
-    return sy_stall_is_behind(&core->stall);
-}
-
 void sy_core_set_job_tokens(struct sy_core *core, uint64_t tokens)
 {
-    core->stall.job_tokens = tokens;
+    sy_stall_set_target(&core->stall, tokens);
 }
 
 void sy_core_on_progress(struct sy_core *core, int64_t now_ns, uint32_t m, uint32_t fragment)

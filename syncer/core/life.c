@@ -38,7 +38,7 @@ static void lay_out(struct sy_core *core, struct arena *arena)
     TAKE(core->shard.scratch, 2 * slots);
     TAKE(core->roster.members, slots);
     TAKE(core->reports.members, slots);
-    TAKE(core->counts.members, slots);
+    TAKE(core->others.reports, slots);
     TAKE(core->idleness.members, slots);
     TAKE(core->links.members, slots);
     TAKE(core->links.inputs, learners);
@@ -48,7 +48,7 @@ static void lay_out(struct sy_core *core, struct arena *arena)
     TAKE(core->peers.members, slots);
     TAKE(core->holds.members, slots);
     TAKE(core->claims.members, slots);
-    TAKE(core->work.members, slots);
+    TAKE(core->count.members, slots);
     TAKE(core->leases.members, slots);
     TAKE(core->batches.members, slots);
     TAKE(core->steps.counted, slots);
@@ -71,7 +71,7 @@ static void lay_out(struct sy_core *core, struct arena *arena)
         core->reports.members[m].copies = copies + m * fragments;
         core->exchange.members[m].cycles = cycles + m * fragments;
         core->exchange.members[m].missed = missed + m * fragments;
-        core->work.members[m].fragments = work + m * fragments;
+        core->count.members[m].fragments = work + m * fragments;
         core->idleness.members[m].squares = squares + m * fragments;
         core->leases.members[m].holder = SY_NO_HOLDER;
     }
@@ -89,7 +89,7 @@ static void connect_modules(struct sy_core *core)
     core->roster = (struct sy_roster){.shard = shard, .guard = &core->guard, .next_admission = 1};
     core->reports = (struct sy_reports){.shard = shard, .roster = roster};
     core->links = (struct sy_links){.shard = shard, .roster = roster, .reports = reports};
-    core->counts.roster = roster;
+    core->others.roster = roster;
     core->idleness = (struct sy_idleness){.roster = roster, .links = links};
     core->rounds = (struct sy_rounds){.shard = shard, .next_round = 1, .means = {-1, -1, -1, -1, -1, -1, -1, -1}};
     core->exchange =
@@ -98,12 +98,17 @@ static void connect_modules(struct sy_core *core)
     core->holds = (struct sy_holds){.exchange = &core->exchange};
     core->claims = (struct sy_claims){
         .shard = shard, .roster = roster, .reports = reports, .links = links, .merged_steps = &core->steps.merged};
-    core->stall = (struct sy_stall){.shard = shard, .claims = claims, .guard = &core->guard};
-    core->work = (struct sy_work){.shard = shard, .claims = claims, .exchange = &core->exchange, .stall = &core->stall};
+    core->count = (struct sy_count){.shard = shard,
+                                    .claims = claims,
+                                    .exchange = &core->exchange,
+                                    .idleness = &core->idleness,
+                                    .others = &core->others};
+    core->stall = (struct sy_stall){.shard = shard, .count = &core->count, .guard = &core->guard};
     core->leases = (struct sy_leases){
         .shard = shard, .roster = roster, .claims = claims, .rounds = rounds, .identity = core->admission.data};
-    core->leases.passes = (struct sy_passes){.claims = claims, .ledger = &core->leases.ledger, .limit = SY_NO_LIMIT};
-    core->losses = (struct sy_losses){.claims = claims};
+    core->leases.passes = (struct sy_passes){
+        .claims = claims, .count = &core->count, .ledger = &core->leases.ledger, .limit = SY_NO_LIMIT};
+    core->losses = (struct sy_losses){.claims = claims, .count = &core->count};
     core->batches = (struct sy_batches){.roster = roster};
     core->steps = (struct sy_steps){.claims = claims};
     core->stage = (struct sy_stage){.roster = roster};

@@ -4,6 +4,7 @@
 #include "common/mem.h"
 #include "syncer/core/budget/finish.h"
 #include "syncer/core/members/admission.h"
+#include "syncer/core/rounds/outage.h"
 #include "syncer/core/rounds/pulls.h"
 #include "syncer/core/rounds/seed.h"
 #include "syncer/core/settle.h"
@@ -20,7 +21,6 @@ static void leave(struct sy_core *core, uint32_t m, enum sy_leave why)
     sy_roster_leave(&core->roster, m, why);
     if (core->roster.members[m].role == DL_ROLE_LEARNER) {
         sy_links_invalidate(&core->links);
-        sy_counts_leave(&core->counts, m);
         sy_exchange_drop(&core->exchange, m, why == SY_LEAVE_SUPERSEDED);
         sy_lease_leave(&core->leases, m, why);
         sy_cut_left(&core->cut, m);
@@ -69,15 +69,14 @@ static void assign(struct sy_core *core, const struct sy_place *place, const str
     uint64_t undone_tokens = is_learner && core->was_rolled_back ? hello->tokens : 0;
     sy_roster_assign(&core->roster, place, hello);
     sy_reports_assign(&core->reports, m, hello->step);
-    sy_counts_assign(&core->counts, m);
     sy_idleness_assign(&core->idleness, m);
     sy_links_assign(&core->links, m);
     sy_rounds_assign(&core->rounds, m);
     sy_exchange_assign(&core->exchange, m, undone_tokens > 0);
     sy_claims_assign(&core->claims, m, hello->step, undone_tokens);
-    sy_work_assign(&core->work, m, undone_tokens);
+    sy_count_assign(&core->count, m, undone_tokens);
     if (is_learner && core->shard.first_version != 0) {
-        sy_work_unrecorded(&core->work, m, hello->tokens - undone_tokens);
+        sy_count_unrecorded(&core->count, m, hello->tokens - undone_tokens);
     }
     sy_lease_assign(&core->leases, m);
     sy_steps_assign(&core->steps, m, hello->step);
@@ -96,11 +95,11 @@ static void assign(struct sy_core *core, const struct sy_place *place, const str
     sy_exchange_succeed(&core->exchange, m);
 }
 
-/* Returns how many more of the learner's tokens count for the job. */
+/* Returns how many more of the learner's tokens are believed. */
 static uint64_t count_tokens(struct sy_core *core, uint32_t m, uint64_t tokens)
 {
     bool is_idle = sy_is_idle(&core->idleness, m);
-    sy_work_idle(&core->work, m, is_idle, is_idle ? sy_claims_forgo_tokens(&core->claims, m, tokens) : 0);
+    sy_count_idle(&core->count, m, is_idle, is_idle ? sy_claims_forgo_tokens(&core->claims, m, tokens) : 0);
     return sy_claims_count_tokens(&core->claims, m, tokens);
 }
 
@@ -111,8 +110,9 @@ static void admit_learner(struct sy_core *core, uint32_t m, const struct dl_wire
     sy_cut_joined(&core->cut, m);
     core->conduct[m].joined_untrained |= hello->step == 0;
     bool has_stepped = hello->step > core->reports.members[m].step;
+    sy_count_hello(&core->count, m, hello);
     sy_reports_progress(&core->reports, m, hello->step, hello->tokens);
-    sy_work_offline(&core->work, m, count_tokens(core, m, hello->tokens));
+    sy_count_offline(&core->count, m, count_tokens(core, m, hello->tokens));
     uint64_t steps = sy_claims_count_steps(&core->claims, m, hello->step);
     sy_pace_advance(&core->pace, m, has_stepped ? steps : 0);
 }
@@ -122,7 +122,6 @@ static void take_versions(struct sy_core *core, uint32_t m, const struct dl_wire
 {
     bool holds_all = sy_reports_hello_copies(&core->reports, m, hello);
     sy_roster_set_trained(&core->roster, m, holds_all && hello->role == DL_ROLE_LEARNER);
-    sy_work_reported(&core->work, m, hello->tokens, hello->fragments, hello->fragment_count);
     sy_holds_hello(&core->holds, m, sy_peers_offer(&core->peers, m, hello));
     for (uint32_t i = 0; i < core->shard.fragment_count; i++) {
         /* Nobody gets a part of the initial weights before all of them are stored. */
@@ -158,7 +157,8 @@ static void fill_welcome(struct sy_core *core, const struct sy_member *member, s
     welcome->heartbeat_ms = (uint32_t)(sync->heartbeat_seconds * 1000);
     welcome->timeout_ms = (uint32_t)(sync->timeout_seconds * 1000);
     welcome->step = core->claims.step;
-    welcome->tokens = core->claims.tokens;
+    welcome->tokens = sy_count_job(&core->count);
+    welcome->lead = sy_outage_lead(core);
     welcome->token_budget = shard->spec->training.token_budget;
     welcome->learners = core->roster.wanted;
     welcome->job_steps = sy_steps_now(&core->steps);
@@ -200,12 +200,12 @@ enum dl_rc sy_core_on_hello(struct sy_core *core, int64_t now_ns, const struct d
     sy_reports_connect(&core->reports, m);
     sy_links_connect(&core->links, m, hello->relay);
     sy_warm_connect(&core->warmup, m);
-    struct dl_wire_hello believed;
+    core->others.reports[m] = (struct dl_wire_lead){0};
     if (hello->role == DL_ROLE_LEARNER) {
-        hello = sy_counts_hello(&core->counts, m, hello, &believed);
         admit_learner(core, m, hello);
     }
     take_versions(core, m, hello);
+    sy_count_update(&core->count, m);
     fill_welcome(core, &core->roster.members[m], welcome);
     if (core->shard.phase == SY_ENDED) { /* It comes late, and only gets the last versions. */
         sy_updates_finish(&core->exchange, m);
@@ -227,7 +227,7 @@ static bool take_copies(struct sy_core *core, uint32_t m, const struct dl_wire_m
     if (sy_rules_of(&core->exchange, m)->keeps_work) { /* Such a learner reports only the fragments that changed. */
         sy_reports_age_copies(&core->reports, m, meta->step);
     }
-    sy_work_reported(&core->work, m, meta->tokens, meta->fragments, meta->fragment_count);
+    sy_count_meta(&core->count, m, meta);
     for (uint32_t k = 0; k < meta->fragment_count; k++) {
         uint32_t i = sy_fragment_local(&core->shard, meta->fragments[k].fragment);
         if (i == UINT32_MAX) {
@@ -271,8 +271,6 @@ void sy_core_on_meta(struct sy_core *core, int64_t now_ns, uint32_t m, const str
     if (!sy_is_learner(member)) {
         return;
     }
-    struct dl_wire_meta believed;
-    meta = sy_counts_meta(&core->counts, m, meta, &believed);
     sy_roster_heard(&core->roster, m);
     sy_reports_boundary(&core->reports, m);
     sy_lease_progress(&core->leases, m, meta);
@@ -296,6 +294,7 @@ void sy_core_on_meta(struct sy_core *core, int64_t now_ns, uint32_t m, const str
         if (meta->is_leaving == 1) {
             sy_roster_set_leaving(&core->roster, m);
         }
+        sy_count_update(&core->count, m);
         sy_pulls_ask(core, m);
     }
     sy_settle(core);

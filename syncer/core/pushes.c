@@ -151,10 +151,6 @@ static void take_in(struct sy_core *core, uint32_t local, uint32_t m, const stru
 enum dl_verdict sy_core_on_push(struct sy_core *core, int64_t now_ns, uint32_t m, const struct dl_wire_push *push,
                                 uint64_t expected_bytes)
 {
-    struct dl_wire_push believed = *push;
-    believed.facts.tokens =
-        sy_counts_believed(&core->counts, m, push->facts.step, push->facts.steps, push->facts.tokens);
-    push = &believed;
     sy_event(core, now_ns);
     sy_roster_heard(&core->roster, m);
     sy_reports_boundary(&core->reports, m);

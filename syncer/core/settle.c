@@ -10,6 +10,18 @@
 #include "syncer/core/rounds/pulls.h"
 #include "syncer/core/rounds/seed.h"
 
+/* State format 12 has no count by fragment, but it shows a stall by the tokens at each fragment's last merge. */
+static void deduct_stall(struct sy_core *core)
+{
+    uint64_t budget = core->shard.spec->training.token_budget, trained = core->claims.tokens;
+    for (uint32_t i = 0; i < core->shard.fragment_count && core->has_estimated_count && !core->was_rolled_back; i++) {
+        uint64_t merged_at = core->guard.fragments[i].merged_at_tokens;
+        if (sy_minus(budget > 0 ? DL_MIN(trained, budget) : trained, merged_at) > sy_count_tolerance(&core->count)) {
+            sy_count_deduct(&core->count, i, trained - merged_at);
+        }
+    }
+}
+
 void sy_event(struct sy_core *core, int64_t now_ns)
 {
     struct sy_shard *shard = &core->shard;
@@ -19,6 +31,7 @@ void sy_event(struct sy_core *core, int64_t now_ns)
         sy_lease_start(&core->leases);
         sy_claims_start(&core->claims);
         sy_stall_start(&core->stall);
+        deduct_stall(core);
         sy_blame_start(core);
         sy_warm_check_end(&core->warmup);
     }
@@ -47,6 +60,7 @@ void sy_settle(struct sy_core *core)
     if (sy_roster_count_remote(&core->roster)) {
         sy_pace_forgive(&core->pace);
     }
+    sy_count_update_absent(&core->count);
     sy_finish_check_model(core);
     if (shard->phase != SY_ENDED && !shard->draining) {
         sy_lease_plan(&core->leases);

@@ -69,6 +69,11 @@ static inline double sy_seconds(int64_t ns)
     return (double)ns / SY_NS;
 }
 
+static inline uint64_t sy_minus(uint64_t a, uint64_t b)
+{
+    return a > b ? a - b : 0;
+}
+
 /* Updates an exponential moving average, which is negative until its first sample. */
 static inline void sy_mean_add(double *mean, double sample)
 {

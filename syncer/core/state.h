@@ -1,9 +1,9 @@
 /* The composition of sy_core. The modules that it includes own their state and know nothing of the whole. The files
- * that include this header coordinate them; syncer/README.md gives the order of all. */
+ * that include this header coordinate them; README.md gives the order of all. */
 #ifndef DL_SYNCER_CORE_STATE_H
 #define DL_SYNCER_CORE_STATE_H
 
-#include "syncer/core/budget/count.h"
+#include "syncer/core/budget/stall.h"
 #include "syncer/core/data/batches.h"
 #include "syncer/core/data/leases.h"
 #include "syncer/core/loss/losses.h"
@@ -14,7 +14,6 @@
 #include "syncer/core/rounds/stage.h"
 #include "syncer/core/rounds/steps.h"
 #include "syncer/core/rounds/warmup.h"
-#include "syncer/core/trust/counts.h"
 #include "syncer/core/trust/idleness.h"
 
 struct sy_influence { /* Running means; see influence.h. */
@@ -49,19 +48,26 @@ struct sy_seed {                                 /* See seed.c. */
     int64_t since_ns; /* and since when; 0: nobody was asked yet. */
 };
 
+struct sy_outage {                           /* See outage.h. */
+    int64_t merged_ns;                       /* When this process last closed a round; 0: never. */
+    bool is_unmerged[DL_SPEC_FRAGMENTS_MAX]; /* The fragment has had no round since the last outage. */
+    uint64_t missed_tokens; /* What this shard lacked of the others' tokens in the last checkpoint that it joined. */
+    uint64_t refused_tokens, refused_round; /* The same for one that it has refused since, and its rounds then. */
+};
+
 struct sy_finish {      /* See finish.c. */
     bool awaits_return; /* The budget was spent before anybody joined this process. */
     int64_t begun_ns, soft_ns, hard_ns, ended_ns;
-    /* A shard that has missed training waits for the learners that hold it, and for the first one longest. */
-    enum { SY_WORK_UNASKED, SY_WORK_AWAITS_FIRST, SY_WORK_AWAITS_OTHERS, SY_WORK_AWAITED } work;
+    enum { SY_WAIT_NOT_BEGUN, SY_WAIT_RUNNING, SY_WAIT_OVER } survivors; /* The one wait for those of an outage. */
 };
 
 struct sy_core {
     uint64_t epoch;
     uint32_t term;
     bool was_rolled_back;
-    uint64_t step_tokens; /* Tokens of one step of all learners, as the job began. */
-    void *memory;         /* Holds all arrays. */
+    bool has_estimated_count; /* The restored state had no count by fragment. */
+    uint64_t step_tokens;     /* Tokens of one step of all learners, as the job began. */
+    void *memory;             /* Holds all arrays. */
 
     struct sy_queue queue;
     struct sy_shard shard;
@@ -69,15 +75,15 @@ struct sy_core {
     struct sy_roster roster;
     struct sy_reports reports;
     struct sy_links links;
-    struct sy_counts counts;
     struct sy_idleness idleness;
     struct sy_rounds rounds;
     struct sy_exchange exchange;
     struct sy_peers peers;
     struct sy_holds holds;
     struct sy_claims claims;
+    struct sy_other_shards others;
+    struct sy_count count;
     struct sy_stall stall;
-    struct sy_work work;
     struct sy_leases leases;
     struct sy_losses losses;
     struct sy_batches batches;
@@ -95,6 +101,7 @@ struct sy_core {
     double present_share;    /* The sum of the shares of those that are not absent. */
     uint32_t unheard_merges; /* Since the losses of a sync were last judged. */
     struct sy_seed seed;
+    struct sy_outage outage;
     struct sy_finish finish;
 };
 

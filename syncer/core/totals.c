@@ -1,7 +1,7 @@
 /* What is saved with every commit, and what a restart resumes from.
  *
- * Tokens are exact over restarts because the counters of every incarnation are saved with the sum: an incarnation that
- * is known adds what it has trained since it was last counted, one that is not adds all it has trained. */
+ * The trained tokens are exact over restarts because the counters of every incarnation are saved with the sum: an
+ * incarnation that is known adds what it has trained since it was last counted, and any other adds all of it. */
 #include <assert.h>
 #include <string.h>
 
@@ -10,12 +10,20 @@
 
 void sy_core_get_totals(const struct sy_core *core, struct sy_core_totals *out)
 {
+    uint64_t held = sy_count_held(&core->count), confirmed = sy_count_job(&core->count);
+    uint64_t budget = core->shard.spec->training.token_budget;
+    if (core->others.is_awaited && !core->shard.finishing && budget > 0) {
+        confirmed = DL_MIN(confirmed, budget - 1); /* Otherwise a restart would end the job without that shard. */
+    }
     *out = (struct sy_core_totals){
         .next_round = core->rounds.next_round,
         .next_admission = core->roster.next_admission,
         .rounds_merged = core->rounds.merged,
-        .tokens = core->claims.tokens,
-        .tokens_merged = core->work.tokens_merged,
+        .tokens = held,
+        .tokens_surplus = sy_minus(held, confirmed),
+        .tokens_trained = core->claims.tokens,
+        .has_fragment_tokens = true,
+        .tokens_merged = core->count.tokens_merged,
         .step = core->claims.step,
         .warmup_steps = core->warmup.measured_steps,
         .joins = core->roster.joins,
@@ -29,6 +37,7 @@ void sy_core_get_totals(const struct sy_core *core, struct sy_core_totals *out)
         .stage = core->stage.decided,
         .divergence = core->losses.divergence,
     };
+    memcpy(out->fragment_tokens, core->count.merged, core->shard.fragment_count * sizeof *out->fragment_tokens);
     memcpy(out->leaves, core->roster.leaves, sizeof out->leaves);
     memcpy(out->verdicts, core->rounds.verdicts, sizeof out->verdicts);
 }
@@ -39,8 +48,10 @@ void sy_core_restore_totals(struct sy_core *core, const struct sy_core_totals *t
     core->rounds.next_round = DL_MAX(core->rounds.next_round, totals->next_round);
     core->roster.next_admission = DL_MAX(core->roster.next_admission, totals->next_admission);
     core->rounds.merged = totals->rounds_merged;
-    core->claims.tokens = totals->tokens;
-    core->work.tokens_merged = totals->tokens_merged;
+    core->claims.tokens = DL_MAX(totals->tokens_trained, totals->tokens);
+    core->others.surplus = totals->tokens_surplus;
+    core->has_estimated_count = !totals->has_fragment_tokens;
+    sy_count_restore(&core->count, totals);
     core->claims.step = totals->step;
     core->warmup.measured_steps = totals->warmup_steps;
     if (totals->warmup_steps > 0) {
@@ -80,7 +91,7 @@ bool sy_core_incarnation(const struct sy_core *core, uint32_t m, struct sy_core_
         .admission = member->admission,
         .step = core->reports.members[m].step,
         .tokens = core->claims.members[m].tokens,
-        .pushes_merged = core->work.members[m].pushes_merged,
+        .pushes_merged = core->count.members[m].pushes_merged,
         .has_left =
             !member->connected && (member->left_why == SY_LEAVE_GOODBYE || member->left_why == SY_LEAVE_PREEMPTED),
     };
@@ -94,12 +105,11 @@ void sy_core_restore_incarnation(struct sy_core *core, const struct sy_core_inca
     uint32_t m = sy_roster_restore(&core->roster, from);
     if (m != SY_NO_MEMBER) {
         sy_reports_restore(&core->reports, m, from);
-        sy_counts_restore(&core->counts, m, from);
         sy_idleness_assign(&core->idleness, m);
         sy_exchange_restore(&core->exchange, m);
         sy_claims_assign(&core->claims, m, from->step, from->tokens);
         sy_steps_assign(&core->steps, m, from->step);
-        sy_work_restore(&core->work, m, from->pushes_merged);
+        sy_count_restore_member(&core->count, m, from->pushes_merged);
     }
 }
 

@@ -256,6 +256,9 @@ static void visit(struct codec *codec, struct sy_failover_record *record)
     if (codec->out != NULL || *codec->at != 0) {
         visit_checkpoints(codec, &record->totals);
     }
+    if (codec->out != NULL || *codec->at != 0) {
+        NUMBERS(codec, &record->totals.tokens_surplus, &record->totals.tokens_trained);
+    }
 }
 
 void sy_failover_record_release(struct sy_failover_record *record)

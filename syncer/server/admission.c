@@ -1,5 +1,6 @@
-/* Presents a HELLO to the core's admission rules (syncer/core/members/admission.h) and carries out their ruling: disconnects
- * outvoted members, switches the layout, and stores the job's tensors, model description and data identity. */
+/* Presents a HELLO to the core's admission rules (syncer/core/members/admission.h) and carries out their ruling:
+ * disconnects outvoted members, switches the layout, and stores the job's tensors, model description and data
+ * identity. */
 #include "syncer/server/admission.h"
 
 #include "syncer/core/members/admission.h"

@@ -1,5 +1,5 @@
-/* Feeds the audit (syncer/core/report/audit.h) and keeps it in the state folder. Only shard 0 audits, since it has the ledger
- * and every learner reports to it. */
+/* Feeds the audit (syncer/core/report/audit.h) and keeps it in the state folder. Only shard 0 audits, since it has the
+ * ledger and every learner reports to it. */
 #ifndef SY_SERVER_AUDIT_H
 #define SY_SERVER_AUDIT_H
 

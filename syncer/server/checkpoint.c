@@ -451,7 +451,7 @@ static uint64_t find_current(const struct sy_checkpoints *all, const struct sy_c
 {
     for (uint32_t i = all->count; i-- > 0;) {
         const struct sy_store_checkpoint *one = &all->list[i].pinned;
-        if (one->tokens == view->tokens && one->rounds_merged == view->rounds_merged &&
+        if (one->tokens == view->tokens_held && one->rounds_merged == view->rounds_merged &&
             !sy_retention_is_abandoned(&all->known.retention, one->id)) {
             return one->id;
         }
@@ -550,7 +550,7 @@ static void add(struct sy_server *server, const struct sy_core_view *view, struc
     struct sy_store_checkpoint *made = &change->checkpoint;
     made->wall_ns = dl_wall_ns();
     made->rounds_merged = view->rounds_merged;
-    made->tokens = view->tokens;
+    made->tokens = view->tokens_held;
     made->loss = NAN;
     made->is_automatic = sy_checkpoint_is_automatic(made->id);
     struct sy_known_checkpoint *one = is_full(all, made->is_automatic) ? NULL : sy_known_add(&all->known, made->id);
@@ -602,14 +602,19 @@ void sy_checkpoint_cut(struct sy_server *server, uint64_t id)
         versions[i] = (struct sy_store_pinned){fragment, sy_core_cut_version(server->core, fragment)};
         has_state = has_state && versions[i].version > 0;
     }
-    /* Learners repeat shard 0's last marker to a shard that returns, whose old weights do not fit the others'. */
-    if (has_state && server->options->shard != 0 && sy_checkpoint_is_automatic(id) && sy_core_is_behind(server->core)) {
+    if (has_state && sy_checkpoint_is_automatic(id) && !sy_core_joins_checkpoint(server->core)) {
         dl_info("checkpoint not kept: this shard has yet to merge the work that it missed");
     } else if (has_state) {
         add(server, &view, &change, pin);
     } else {
         dl_warn("checkpoint not kept: this shard has nothing durable yet");
     }
+}
+
+uint64_t sy_checkpoint_tokens(const struct sy_server *server, uint64_t id)
+{
+    const struct sy_known_checkpoint *one = sy_known_find(&server->checkpoints->known, id);
+    return one != NULL && !sy_retention_is_abandoned(&server->checkpoints->known.retention, id) ? one->tokens : 0;
 }
 
 void sy_checkpoint_learner(struct sy_server *server, uint32_t member, const struct dl_wire_marker *marker)
@@ -763,7 +768,7 @@ enum dl_rc sy_checkpoint_begin_final(struct sy_server *server, const struct sy_c
     const struct sy_checkpoints *all = server->checkpoints;
     const struct sy_store_checkpoint *newest = all->count > 0 ? &all->list[all->count - 1].pinned : NULL;
     /* Equal tokens mean that the other shards have nothing new either. */
-    bool is_current = newest != NULL && newest->tokens == view->tokens && newest->id >= all->uploaded;
+    bool is_current = newest != NULL && newest->tokens == view->tokens_held && newest->id >= all->uploaded;
     for (uint32_t i = 0; is_current && i < server->fragments->count; i++) {
         is_current = newest->fragments[i].version == server->fragments->held[i].frames->version;
     }

@@ -12,6 +12,7 @@ DL_MUST_CHECK enum dl_rc sy_checkpoints_open(struct sy_server *server, struct dl
 void sy_checkpoints_close(struct sy_server *server);
 /* Three actions of the core. */
 void sy_checkpoint_cut(struct sy_server *server, uint64_t id);
+uint64_t sy_checkpoint_tokens(const struct sy_server *server, uint64_t id); /* Those of this shard's part, or 0. */
 void sy_checkpoint_learner(struct sy_server *server, uint32_t member, const struct dl_wire_marker *marker);
 void sy_checkpoint_closed(struct sy_server *server, uint64_t id);
 /* A push has arrived whole. If it was on its way when a checkpoint was made, it belongs to the checkpoint. */

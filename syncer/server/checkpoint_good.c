@@ -15,11 +15,11 @@ static struct sy_training training_of(const struct sy_server *server, const stru
     struct sy_core_totals totals;
     sy_core_get_totals(server->core, &totals);
     return (struct sy_training){.now_ns = server->now_ns,
-                                .tokens = view->tokens,
+                                .tokens = view->tokens_held,
                                 .good_tokens = view->good_tokens,
                                 .revision = server->spec->training.data.revision,
                                 .is_spoiled = view->is_spoiled,
-                                .is_warned = sy_core_is_degraded(view, DL_DEGRADED_WORSE),
+                                .is_warned = sy_core_is_degraded(view, DL_DEGRADED_WORSE) || view->awaits_shard,
                                 .loss = (double)view->loss,
                                 .divergence = totals.divergence};
 }

@@ -92,9 +92,9 @@ static void keep_guard(const struct sy_server *server, struct sy_task *task)
 }
 
 /* Submits a round. The totals that are committed with it include it, and all rounds that were submitted before. */
-static void submit(struct sy_server *server, struct sy_task *task, uint64_t tokens)
+static void submit(struct sy_server *server, struct sy_task *task)
 {
-    sy_totals_on_submit(server, task, tokens);
+    sy_totals_on_submit(server, task);
     keep_guard(server, task);
     sy_server_totals(server, &task->totals);
     task->member_count = sy_server_changed_members(server, &task->members);
@@ -115,7 +115,6 @@ static void merge(struct sy_server *server, const struct sy_action *action)
     task->momentum = sy_core_momentum(server->core, action->fragment);
     task->delta_codec = sy_core_delta_codec(server->core, action->fragment);
     struct sy_held_fragment *state = &server->fragments->held[task->local];
-    uint64_t tokens = 0;
     for (uint32_t i = 0; i < count; i++) {
         const struct sy_participant *from = &participants[i];
         struct sy_incoming *push = find_push(server, action->fragment, from->round, from->member, from->admission);
@@ -137,7 +136,6 @@ static void merge(struct sy_server *server, const struct sy_action *action)
         who->spread = from->sum != 0 ? push->summed->spread : NULL;
         who->skips_buffers =
             from->weight <= 0 || !sy_buffers_accept(&state->buffers, task->version, from->facts.base_version);
-        tokens += from->merged_tokens;
     }
     state->arrival_ns = server->now_ns;
     for (const struct sy_incoming *push = state->pushes; push != NULL; push = push->next) {
@@ -149,7 +147,7 @@ static void merge(struct sy_server *server, const struct sy_action *action)
     dl_debug("merging round=%" PRIu64 " fragment=%u version=%" PRIu64 " have=%u need=%u asked=%u", action->round,
              action->fragment, action->version, count, view.need, view.asked);
     sy_times_closed(server, task);
-    submit(server, task, tokens);
+    submit(server, task);
 }
 
 /* Gives a learner's first state of a fragment to the pipeline, to become its first version. */
@@ -164,7 +162,7 @@ static void store_seed(struct sy_server *server, const struct sy_action *action)
     task->seed = true;
     task->version = DL_MAX(action->version, 1);
     describe_input(&task->inputs[0], push);
-    submit(server, task, 0);
+    submit(server, task);
 }
 
 /* Frees all pushes of a fragment up to this round: they are merged, or were refused. Late ones stay. */
@@ -358,7 +356,8 @@ static void send_marker(const struct sy_action *action, struct sy_conn *conn)
 {
     if (conn != NULL) {
         struct dl_wire_message message = {.type = DL_WIRE_MARKER};
-        message.as.marker = (struct dl_wire_marker){.id = action->as.marker.id};
+        message.as.marker = (struct dl_wire_marker){
+            .id = action->as.marker.id, .checkpoint_tokens = sy_checkpoint_tokens(conn->server, action->as.marker.id)};
         sy_access_prove(conn->server, &message.as.marker);
         sy_conn_send(conn, &message);
     }

@@ -45,8 +45,8 @@ struct sy_server_options {
     const char *attempt;     /* DL_ENV_ATTEMPT; NULL: every start resumes the job. */
     uint64_t parameters_max; /* DL_ENV_PARAMETERS_MAX; 0: no limit. */
     bool has_custom_trainer; /* The job's own learners run a program of the user's. */
-    /* A new data revision begins at once, without waiting for its first learner (syncer/core/data/revisions.h). `diloco run`
-     * asks for that with DL_ENV_DATA_REVISION, since it starts all learners together with the syncers. */
+    /* A new data revision begins at once, without waiting for its first learner (syncer/core/data/revisions.h). `diloco
+     * run` asks for that with DL_ENV_DATA_REVISION, since it starts all learners together with the syncers. */
     bool begins_revision;
     bool keeps_artifacts; /* It then stays after the job's end, until it is asked to leave. */
     /* Reading status, metrics and checkpoints takes a credential, too, and the health port has probes only. */

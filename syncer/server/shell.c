@@ -80,7 +80,8 @@ struct sy_shell {
     int listen_fd, signal_fd;
     char address[SY_ADDRESS_MAX], health_address[SY_ADDRESS_MAX];
     struct sy_turn turn;
-    uint64_t heartbeat_tokens; /* The token count that the last heartbeat carried. */
+    uint64_t heartbeat_tokens; /* The token count that the last heartbeat carried, */
+    uint8_t heartbeat_lead;    /* and its enum dl_lead_state. */
     int64_t heartbeat_due_ns, summary_due_ns;
     uint64_t summary_rounds;
 };
@@ -326,10 +327,14 @@ static void on_tick(lws_sorted_usec_list_t *timer)
         sy_core_view(server->core, server->now_ns, &view);
         /* Schedules follow the token count in heartbeats, so a short job needs them more often. */
         uint64_t budget = server->spec->training.token_budget;
-        bool has_moved = budget > 0 && view.tokens > server->shell->heartbeat_tokens + budget / PROGRESS_REPORTS;
-        bool beat = has_moved || server->now_ns >= server->shell->heartbeat_due_ns;
+        uint64_t told = server->shell->heartbeat_tokens;
+        bool has_moved =
+            budget > 0 && DL_MAX(view.tokens, told) - DL_MIN(view.tokens, told) > budget / PROGRESS_REPORTS;
+        bool beat = has_moved || view.lead.state != server->shell->heartbeat_lead ||
+                    server->now_ns >= server->shell->heartbeat_due_ns;
         if (beat) {
             server->shell->heartbeat_tokens = view.tokens;
+            server->shell->heartbeat_lead = view.lead.state;
             server->shell->heartbeat_due_ns = server->now_ns + (int64_t)(server->spec->sync.heartbeat_seconds * 1e9);
         }
         sy_resume_expire(server, server->now_ns);

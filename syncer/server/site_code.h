@@ -1,6 +1,6 @@
 /* sy_site_code: compares the code of a site's learners with the owner's, and keeps abandoned code out of the job
- * (syncer/core/members/abandoned.h). Every shard decides for itself, since a running learner reconnects to each of them.
- * Network thread only. */
+ * (syncer/core/members/abandoned.h). Every shard decides for itself, since a running learner reconnects to each of
+ * them. Network thread only. */
 #ifndef SY_SERVER_SITE_CODE_H
 #define SY_SERVER_SITE_CODE_H
 

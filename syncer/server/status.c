@@ -164,6 +164,7 @@ static struct dl_job_status numbers_of(const struct sy_server *server, const str
         .round = view->rounds_merged,
         .step = view->step,
         .tokens = view->tokens,
+        .tokens_trained = view->tokens_trained,
         .job_steps = view->job_steps,
         .token_budget = server->spec->training.token_budget,
         .unit = server->spec->training.unit,

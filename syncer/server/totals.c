@@ -22,9 +22,14 @@ void sy_totals_close(struct sy_server *server)
     free(server->totals->saved);
 }
 
-void sy_totals_on_submit(struct sy_server *server, const struct sy_task *task, uint64_t tokens)
+void sy_totals_on_submit(struct sy_server *server, const struct sy_task *task)
 {
-    server->totals->token_sum += tokens;
+    const struct sy_participant *merged = NULL;
+    uint32_t count = sy_core_participants(server->core, server->fragments->held[task->local].fragment, &merged);
+    for (uint32_t i = 0; i < count; i++) {
+        server->totals->token_sum += merged[i].merged_tokens;
+        server->totals->pending_tokens[task->local] += merged[i].counted_tokens;
+    }
     server->totals->pending_rounds += task->seed ? 0 : 1;
     for (uint32_t i = 0; i < task->input_count; i++) {
         server->totals->saved[task->inputs[i].member].pending += task->seed ? 0 : 1;
@@ -33,6 +38,7 @@ void sy_totals_on_submit(struct sy_server *server, const struct sy_task *task, u
 
 void sy_totals_on_commit(struct sy_server *server, const struct sy_task *task)
 {
+    server->totals->pending_tokens[task->local] = 0;
     server->totals->pending_rounds -= task->seed ? 0 : 1;
     for (uint32_t i = 0; i < task->input_count; i++) {
         server->totals->saved[task->inputs[i].member].pending -= task->seed ? 0 : 1;
@@ -68,6 +74,9 @@ void sy_server_totals(const struct sy_server *server, struct sy_store_totals *ou
         .next_round = totals.next_round,
         .rounds_merged = totals.rounds_merged + server->totals->pending_rounds,
         .tokens = totals.tokens,
+        .tokens_surplus = totals.tokens_surplus,
+        .tokens_trained = totals.tokens_trained,
+        .has_fragment_tokens = 1,
         .tokens_merged = server->totals->token_sum / server->fragments->count,
         .tokens_merged_sum = server->totals->token_sum,
         .next_admission = totals.next_admission,
@@ -88,6 +97,9 @@ void sy_server_totals(const struct sy_server *server, struct sy_store_totals *ou
         .first_evaluation = of_wire(totals.evaluated, &totals.first_evaluation),
         .last_evaluation = of_wire(totals.evaluated, &totals.last_evaluation),
     };
+    for (uint32_t i = 0; i < server->fragments->count; i++) {
+        out->fragment_tokens[i] = totals.fragment_tokens[i] + server->totals->pending_tokens[i];
+    }
     _Static_assert(sizeof out->leaves == sizeof totals.leaves, "every way to leave has its counter");
     memcpy(out->leaves, totals.leaves, sizeof out->leaves);
     memcpy(out->verdicts, totals.verdicts, sizeof out->verdicts);
@@ -186,6 +198,9 @@ enum dl_rc sy_server_restore_totals(struct sy_server *server, struct dl_err *err
         .next_admission = totals.next_admission,
         .rounds_merged = totals.rounds_merged,
         .tokens = totals.tokens,
+        .tokens_surplus = totals.tokens_surplus,
+        .tokens_trained = totals.tokens_trained,
+        .has_fragment_tokens = totals.has_fragment_tokens != 0,
         .tokens_merged = DL_MAX(totals.tokens_merged_sum, totals.tokens_merged * server->fragments->count),
         .step = totals.step,
         .joins = totals.joins,
@@ -201,6 +216,7 @@ enum dl_rc sy_server_restore_totals(struct sy_server *server, struct dl_err *err
         .first_evaluation = to_wire(&totals.first_evaluation),
         .last_evaluation = to_wire(&totals.last_evaluation),
     };
+    memcpy(core.fragment_tokens, totals.fragment_tokens, sizeof core.fragment_tokens);
     memcpy(core.leaves, totals.leaves, sizeof core.leaves);
     memcpy(core.verdicts, totals.verdicts, sizeof core.verdicts);
     sy_core_restore_totals(server->core, &core);

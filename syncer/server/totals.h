@@ -15,14 +15,15 @@ struct sy_totals {
     uint64_t pending_rounds;       /* Rounds that the pipeline has and that are not committed. */
     /* Tokens of all pushes that the pipeline ever got: tokensMerged times the shard's fragments. */
     uint64_t token_sum;
+    uint64_t pending_tokens[DL_SPEC_FRAGMENTS_MAX]; /* What the pipeline's round adds to each fragment's count. */
     struct sy_evidence evidence;
     uint64_t last_checkpoint;
 };
 
 bool sy_totals_open(struct sy_server *server); /* False: no memory. */
 void sy_totals_close(struct sy_server *server);
-/* A task goes to the pipeline, whose pushes hold `tokens`; and it is committed. */
-void sy_totals_on_submit(struct sy_server *server, const struct sy_task *task, uint64_t tokens);
+/* A task goes to the pipeline; and it is committed. */
+void sy_totals_on_submit(struct sy_server *server, const struct sy_task *task);
 void sy_totals_on_commit(struct sy_server *server, const struct sy_task *task);
 void sy_totals_on_checkpoints(struct sy_server *server, const struct sy_evidence *evidence, uint64_t last_id);
 

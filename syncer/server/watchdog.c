@@ -56,6 +56,7 @@ static void send_heartbeat(struct sy_conn *conn, const struct sy_core_view *view
     message.as.heartbeat = (struct dl_wire_heartbeat){.sequence = ++conn->heartbeats,
                                                       .step = view->furthest_step,
                                                       .tokens = view->tokens,
+                                                      .lead = view->lead,
                                                       .main = (uint8_t)sy_core_main(conn->server->core, conn->member),
                                                       .sent_ns = (uint64_t)conn->server->now_ns};
     if (conn->server->options->shard == 0) {
@@ -78,7 +79,7 @@ void sy_conn_report_spent_budget(struct sy_conn *conn)
 static bool is_spared(const struct sy_conn *conn, int64_t now_ns, const struct sy_core_view *view)
 {
     const struct dl_spec *spec = conn->server->spec;
-    return (conn->update.flags & DL_UPDATE_QUANTIZED) != 0 &&
+    return (conn->update.flags & DL_UPDATE_QUANTIZED) != 0 && view->tokens >= conn->heartbeat_tokens &&
            now_ns - conn->heartbeat_ns < (int64_t)(spec->sync.heartbeat_seconds * 5e8) &&
            view->tokens <= conn->heartbeat_tokens + spec->training.token_budget / SLOW_LINK_REPORTS;
 }

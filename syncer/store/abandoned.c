@@ -1,4 +1,5 @@
-/* Keeps the list of abandoned code (syncer/core/members/abandoned.h) in the table `meta`, and adds to it in a rollback. */
+/* Keeps the list of abandoned code (syncer/core/members/abandoned.h) in the table `meta`, and adds to it in a
+ * rollback. */
 #include "common/mem.h"
 #include "syncer/store/internal.h"
 #include "syncer/store/sql.h"

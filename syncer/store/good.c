@@ -6,8 +6,6 @@
 
 #include "common/mem.h"
 
-#define PASSING_SHARE 0.05
-
 const char *const sy_evidence_names[SY_EVIDENCE_WORDS] = {"is_kept",       "sound_from", "sound_to", "failed_from",
                                                           "failed_to",     "doubted",    "passed",   "is_worse",
                                                           "best_revision", "best_loss"};
@@ -115,20 +113,21 @@ static bool follows(const struct dl_wire_evaluation *evaluation, const struct sy
 static bool has_jumped(const struct sy_training *training)
 {
     return training->divergence.syncs > 0 && !isnan(training->loss) &&
-           sy_loss_is_far_above(training->loss, training->divergence.loss);
+           dl_loss_is_bad(training->loss, training->divergence.loss);
 }
 
 static bool is_near(const struct sy_known_checkpoint *one, const struct sy_training *training)
 {
     double then = one->near.training_loss, now = training->divergence.loss;
-    bool has_fallen = !isnan(training->loss) && sy_loss_is_far_above(now, training->loss);
-    bool is_level = sy_loss_is_near(now, then) && sy_loss_is_near(then, now) && !has_jumped(training) && !has_fallen;
+    bool has_fallen = !isnan(training->loss) && dl_loss_is_bad(now, training->loss);
+    bool is_level = dl_loss_is(now, DL_LOSS_NEAR, then) && dl_loss_is(then, DL_LOSS_NEAR, now) &&
+                    !has_jumped(training) && !has_fallen;
     return training->now_ns <= one->near.until_ns && (isnan(then) || is_level);
 }
 
 static bool passes(const struct sy_evidence *evidence, double loss)
 {
-    return evidence->best_revision == 0 || loss <= evidence->best_loss + PASSING_SHARE * fabs(evidence->best_loss);
+    return evidence->best_revision == 0 || dl_loss_is(loss, DL_LOSS_PASSING, evidence->best_loss);
 }
 
 static void note_best(struct sy_evidence *evidence, double loss, uint32_t revision)

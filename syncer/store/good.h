@@ -61,7 +61,7 @@ struct sy_training { /* The job at one moment. */
     int64_t now_ns;
     uint64_t tokens, good_tokens; /* As in sy_core_view. */
     uint32_t revision;
-    bool is_spoiled, is_warned; /* The latter: the status says that the model gets worse. */
+    bool is_spoiled, is_warned; /* The latter: the model gets worse, or another shard is away. */
     double loss;                /* The learners' latest. */
     struct sy_divergence divergence;
 };

@@ -218,7 +218,8 @@ static enum dl_rc settle(struct sy_store *store, const struct sy_store_checkpoin
     }
     struct sy_store_totals totals = store->totals;
     totals.rounds_merged = to->rounds_merged;
-    totals.tokens = to->tokens;
+    totals.tokens = totals.tokens_trained = to->tokens;
+    totals.tokens_surplus = totals.has_fragment_tokens = 0;
     totals.last_checkpoint = DL_MAX(totals.last_checkpoint, known->items[known->count - 1].id);
     if (is_chosen) {
         totals.divergence = (struct sy_divergence){0};

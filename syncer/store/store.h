@@ -139,6 +139,8 @@ struct sy_store_totals { /* Counters of the whole job, as of one commit. */
     uint64_t next_round, rounds_merged, tokens, tokens_merged, next_admission;
     /* tokens_merged times the shard's fragments: exact, while the division loses a remainder. */
     uint64_t tokens_merged_sum;
+    uint64_t tokens_surplus, tokens_trained, has_fragment_tokens; /* These four are as in sy_core_totals. */
+    uint64_t fragment_tokens[DL_SPEC_FRAGMENTS_MAX];
     uint64_t step, joins, refusals;
     uint64_t warmup_steps; /* The measured length of interval warm-up; 0: sy_store_warmup_steps holds. */
     uint64_t warmup_over;  /* 1: interval warm-up has ended, by its steps or because it cost too much. */

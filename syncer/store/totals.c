@@ -1,13 +1,15 @@
 /* Counters of the job and of its learner processes in tape.db. They are written with every commit, and read when
  * the folder is opened. */
 #include <inttypes.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "common/mem.h"
 #include "syncer/store/internal.h"
 #include "syncer/store/sql.h"
 
-#define COUNTERS_MAX (DL_VERDICT_COUNT + SY_STORE_LEAVES + SY_EVIDENCE_WORDS + 42)
+#define COUNTERS_MAX (DL_VERDICT_COUNT + SY_STORE_LEAVES + SY_EVIDENCE_WORDS + 45)
+#define FRAGMENT_TOKENS "fragment_tokens." /* Followed by the fragment's position among the shard's. */
 
 /* --- counters that have a name ------------------------------------------------------------------------------------ */
 
@@ -29,6 +31,9 @@ static uint32_t list(struct sy_store_totals *totals, struct counter counters[COU
 {
     uint32_t count = 0;
     add(counters, &count, "", "tokens_merged_sum", &totals->tokens_merged_sum);
+    add(counters, &count, "", "tokens_surplus", &totals->tokens_surplus);
+    add(counters, &count, "", "tokens_trained", &totals->tokens_trained);
+    add(counters, &count, "", "has_fragment_tokens", &totals->has_fragment_tokens);
     add(counters, &count, "", "step", &totals->step);
     add(counters, &count, "", "joins", &totals->joins);
     add(counters, &count, "", "refusals", &totals->refusals);
@@ -86,11 +91,26 @@ static enum dl_rc write_counters(struct sy_store *store, const struct sy_store_t
             rc = run(store, statement, "writing counters", err);
         }
     }
+    for (uint32_t i = 0; rc == DL_OK && i < DL_SPEC_FRAGMENTS_MAX; i++) {
+        if (now.fragment_tokens[i] != before.fragment_tokens[i]) {
+            char name[sizeof to->name];
+            snprintf(name, sizeof name, FRAGMENT_TOKENS "%u", i);
+            SQL_BIND(statement, SQL_TEXT(name), SQL_INT(now.fragment_tokens[i]));
+            rc = run(store, statement, "writing counters", err);
+        }
+    }
     return rc;
 }
 
 void sy_store_totals_set(struct sy_store_totals *totals, const char *name, uint64_t value)
 {
+    if (strncmp(name, FRAGMENT_TOKENS, strlen(FRAGMENT_TOKENS)) == 0) {
+        unsigned long local = strtoul(name + strlen(FRAGMENT_TOKENS), NULL, 10);
+        if (local < DL_SPEC_FRAGMENTS_MAX) {
+            totals->fragment_tokens[local] = value;
+        }
+        return;
+    }
     struct counter counters[COUNTERS_MAX];
     for (uint32_t i = list(totals, counters); i-- > 0;) {
         if (strcmp(counters[i].name, name) == 0) {

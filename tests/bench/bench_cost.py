@@ -106,7 +106,7 @@ def crowd(build: pathlib.Path) -> Figures:
     with sleepers(build, 1000, 24_000, 2) as e:
         time.sleep(150)
         status = report(e)
-        check(status["tokensMerged"] > status["tokens"] / 2, "most work still waits for its round")
+        check(status["tokensMerged"] > status["tokensTrained"] / 2, "most work still waits for its round")
         return [figure("merged_1000", status["mergedShare"], "of tokens", 1, "trained tokens")]
 
 

@@ -137,7 +137,7 @@ def train(build, row, seed):
         loss = json.loads((final / "evaluations.jsonl").read_text().splitlines()[-1])["loss"]
         figures = {"loss": loss, "merged": worst_merged_share(samples[-1][1]), "pace": slowest_pace(samples),
                    "waited": longest_wait(samples, size)}
-        share = samples[-1][1]["tokensMerged"] / samples[-1][1]["tokens"]
+        share = samples[-1][1]["tokensMerged"] / samples[-1][1]["tokensTrained"]
         if predicted := predictions(job, row):
             print(f"merged {share:.3f}, predicted {predicted}: {row.links[-1]} {row.sync}", flush=True)
             figures["misprediction"] = max(100 * abs(one - share) for one in predicted)

@@ -105,7 +105,7 @@ def result_of(namespace: Namespace, name: str) -> Any:
     check(namespace.phase(name) == "Succeeded", f"{name}: {namespace.job(name)['status']}")
     tape = tape_of(namespace, name, 0)
     check(query(tape, "SELECT count(*) FROM coverage_faults") == 0, f"the ledger of {name} does not balance")
-    share = "SELECT 1.0 * tokens_merged / tokens FROM totals"
+    share = "SELECT 1.0 * tokens_merged / value FROM totals, counters WHERE name = 'tokens_trained'"
     return {"kept": min(query(tape_of(namespace, name, shard), share) for shard in range(SHARDS.get(name, 1))),
             "loss": query(tape, "SELECT loss FROM evaluations WHERE which = 'last'")}
 

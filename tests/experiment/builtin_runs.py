@@ -51,7 +51,8 @@ def watch(ensemble: Ensemble, limit: float, on_progress: Callable[[float], None]
     return {"seconds": ended - first_step, "tokens": status["tokens"], "furthest_step": status["step"],
             "halfway_tokens": halfway_tokens, "stage": status.get("stage"),
             "syncs": status["round"] / len(status["fragments"]), "parameters": status["parameters"],
-            "bytes": status["bytesIn"] + status["bytesOut"], "merged": status["tokensMerged"] / status["tokens"],
+            "bytes": status["bytesIn"] + status["bytesOut"],
+            "merged": status["tokensMerged"] / status["tokensTrained"],
             "verdicts": {name: count for name, count in status["verdicts"].items() if count},
             "moments": {kind: status["audit"].get(f"moments{kind.title()}", 0) for kind in ("copied", "fresh")},
             "tuning": re.findall(r"tuned learner=0 (.*) up_mbit", ensemble.log("syncer-0"))}

@@ -7,8 +7,9 @@
 Eight learners train a small network on English text, round by round, in one process: so that a busy machine changes
 nothing, and each row gives the same figures again. A round has at least `quorum` pushes, by chance more, and those of
 all liars. Each row is held against the same training without the liars. --slow puts N honest learners on slow links:
-they push every --span rounds, as in syncer/core/exchange/exchange_adaptive.c. With --late-liars the liars pretend to be one
-round late. With --sites, the honest learners but the first push one sum, and the liars another, with its true spread or
+they push every --span rounds, as in syncer/core/exchange/exchange_adaptive.c. With --late-liars the
+liars pretend to be one round late.
+With --sites, the honest learners but the first push one sum, and the liars another, with its true spread or
 the largest that the syncer accepts.
 Needs numpy, dict-gcide and a build."""
 import argparse

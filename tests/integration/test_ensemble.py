@@ -72,10 +72,8 @@ def test_finishes_by_budget(build):
         check(abs(sum(merged) / fragments - tape.totals["tokens_merged"]) <= 1,
               f"merged tokens of fragments {merged}, in all {tape.totals}")
         check(all(p.tokens == p.steps * STEP_TOKENS for p in tape.participants), "tokens are steps times batch")
-        check(max(merged) <= tape.totals["tokens"], "more merged than trained")
-        # What is trained while a round is under way is overwritten; the rest is merged. (Commits of a
-        # tiny model are slow.)
-        check(min(merged) > tape.totals["tokens"] * 0.1, f"work is lost: {merged} of {tape.totals}")
+        check(max(merged) <= tape.totals["tokens_trained"], "more merged than trained")
+        check(min(merged) >= job["spec"]["training"]["tokenBudget"], f"a fragment lacks work: {merged}")
         check({p.learner for p in tape.participants} == {0, 1, 2}, "every learner takes part")
         check(status["tokens"] <= tape.totals["tokens"] or status["phase"] == "Ended", "status is ahead of the record")
         accepted = status["verdicts"]["accepted"]  # The first state's, too.

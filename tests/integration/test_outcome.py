@@ -74,7 +74,7 @@ def test_a_learner_that_loses_its_work_is_named_everywhere(build: str) -> None:
         check(len(weights) == 2 and abs(sum(map(int, weights)) - 100) <= 2, f"the report's weights are {weights}")
 
 
-def test_a_shard_that_was_down_until_the_end_fails_the_job(build: str) -> None:
+def test_a_shard_that_was_down_until_the_end_gets_its_work_again(build: str) -> None:
     """The learner waits for it, but is lost before it returns."""
     job = manifest(TEXT, training={"tokenBudget": 60000}, learners={"replicas": 1}, syncer={"shards": 2},
                    sync={"timeoutSeconds": 2, "finishSeconds": 2})
@@ -88,8 +88,8 @@ def test_a_shard_that_was_down_until_the_end_fails_the_job(build: str) -> None:
             run.ask("kill", "run", "learner", "0")
         finally:
             os.kill(shard, signal.SIGKILL)
-        run.exit(60, FAILED)
-        check("this shard was down" in run.report()["failure"], run.report()["failure"])
+        run.exit(120, 0)
+        check("another shard has missed work" in (run.dir / "logs/syncer-0.log").read_text(), "no work was made up")
 
 
 def test_a_shard_that_restarts_at_the_end_waits_for_the_learners(build: str) -> None:
@@ -105,7 +105,7 @@ def test_a_shard_that_restarts_at_the_end_waits_for_the_learners(build: str) -> 
             e.start_learner(n, extra=["--step-seconds", (0.02, 0.5)[n]])
         e.wait(lambda: e.status()["tokens"] > 0.7 * budget, 60, "most of the training")
         e.signal("syncer-0", signal.SIGKILL)
-        e.wait(lambda: "the job is to end" in e.log("syncer-1"), 60, "the budget")
+        e.wait(lambda: e.status(1)["tokens"] >= budget, 60, "the budget")
         for name in learners:
             e.signal(name, signal.SIGSTOP)
         e.start_syncer(0)

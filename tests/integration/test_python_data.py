@@ -223,12 +223,15 @@ def test_progress_moves_at_every_step(_build):
         check(before < progress.tokens <= total and (step < 100 or progress.tokens == total), f"step {step}")
 
 
-def test_progress_ignores_a_running_total_but_follows_a_larger_batch(_build):
-    for tokens_at, least, most in ((lambda step: 10 * step, 2000, 2000), (lambda step: 640, 64000, 65000)):
-        progress = Progress(0)
-        for step in range(1, 201):
-            progress.step(10 if step <= 100 else tokens_at(step), 0)
-        check(least <= progress.tokens <= most, progress.tokens)
+def test_progress_follows_a_larger_batch_and_falls_with_lost_work(_build):
+    progress = Progress(0)
+    for step in range(1, 201):
+        progress.step(10 if step <= 100 else 2000, 0)
+    check(progress.tokens == progress.certain == 201000, progress.tokens)
+    progress.step(2000, 203000)
+    progress.step(2000, 5000)
+    progress.step(2000, 5000)
+    check(progress.tokens == progress.certain == 7000, progress.tokens)
 
 
 def test_progress_is_reported_between_heartbeats(build):
@@ -284,4 +287,4 @@ if __name__ == "__main__":
     main([test_each_item_counts_once, test_accumulated_gradients_are_counted, test_batches_of_any_size_are_counted,
           test_identity_ignores_augmentation, test_progress_moves_at_every_step, test_other_data_are_refused,
           test_warmup_length_follows_the_real_steps, test_progress_is_reported_between_heartbeats,
-          test_progress_ignores_a_running_total_but_follows_a_larger_batch])
+          test_progress_follows_a_larger_batch_and_falls_with_lost_work])

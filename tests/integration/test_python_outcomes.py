@@ -29,6 +29,10 @@ def test_one_learner_completes_an_absent_shard(build):
     keeps_the_rules(build, "one-survivor:0", "late-survivor:0")
 
 
+def test_lost_work_is_trained_again(build):
+    keeps_the_rules(build, "full-disk:0", "early-outage:1")
+
+
 def test_a_broken_learner_is_named(build):
     keeps_the_rules(build, "other-tokenizer:1")
 

@@ -22,7 +22,7 @@ def committed(run, shard=0):
     """{fragment: (version, hash)} of the newest commits, and the totals."""
     with tape(run, shard) as db:
         newest = {f: (v, h) for f, v, h in db.execute("SELECT fragment, max(version), hash FROM commits GROUP BY fragment")}
-        return newest, db.execute("SELECT rounds_merged, tokens FROM totals").fetchone()
+        return newest, db.execute("SELECT rounds_merged, tokens_merged FROM totals").fetchone()
 
 
 def resume(run, *arguments):

@@ -129,7 +129,7 @@ def test_leaving_saves(build):
             after = e.status()
             check(after["round"] >= before["round"] and after["epoch"] == before["epoch"] + 1 and "result" not in after,
                   f"{how}: {before} then {after}")
-            for key in ("tokens", "step", "joins", "refusals"):  # Exactly, not as of the last round.
+            for key in ("tokensTrained", "step", "joins", "refusals"):  # Exactly, not as of the last round.
                 check(after[key] == before[key], f"{how}: {key} was {before[key]}, is {after[key]}")
             check(after["tokensMerged"] >= before["tokensMerged"] and
                   all(after["verdicts"][v] >= n for v, n in before["verdicts"].items()), f"{how}: verdicts")

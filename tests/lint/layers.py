@@ -102,7 +102,7 @@ ORDER = {
     "cli/commands": ["cli", "options", "check_sizes", "cmd", "main"],
     "worker/link/core": [
         "link", "offer", "hang", "product", "orthogonal",
-        "state", "notes", "conn", "job", "ending", "waits", "tape", "failover", "flush",
+        "state", "notes", "conn", "shard_counts", "job", "ending", "waits", "tape", "failover", "flush",
         "fragment", "missed", "adaptive", "deferred", "push", "update",
         "lease", "bookmarks", "recover", "welcome", "inbound", "send", "connect", "step", "view", "life",
         "stage", "tasks", "arithmetic", "store",
@@ -110,14 +110,14 @@ ORDER = {
     "syncer/core": [
         "gap", "tuner", "load", "divergence", "cross_check", "guard", "ledger", "id_leases", "revisions",
         "abandoned", "core",
-        "queue", "shard", "roster", "billing", "placement", "reports", "medians", "links", "counts", "idleness",
+        "queue", "shard", "roster", "billing", "placement", "reports", "medians", "links", "idleness",
         "rounds", "cycle", "exchange", "updates", "stream", "peers", "holds",
-        "claims", "stall", "count", "passes", "leases", "nans", "losses", "batches", "steps", "stage",
+        "claims", "other_shards", "count", "stall", "passes", "leases", "nans", "losses", "batches", "steps", "stage",
         "pace", "warmup", "grace", "cut", "ballot",
-        "state", "admission", "momentum", "outage", "standing", "influence", "blame",
+        "state", "admission", "momentum", "outage", "weight", "standing", "influence", "blame",
         "pulls", "closing", "flush", "seed", "finish", "settle",
-        "members", "pushes", "events", "actions", "totals", "shortfall", "view", "check", "life", "coverage", "audit",
-        "warnings", "sharing",
+        "members", "pushes", "events", "actions", "totals", "lost_work", "shortfall", "view", "check", "life",
+        "coverage", "audit", "warnings", "sharing",
     ],
     "syncer/server": [
         "server", "conn_state", "process", "access_state", "http_state", "fragments", "lifetime",
@@ -148,7 +148,7 @@ LINK_WRITERS = {
     **dict.fromkeys(("fragments", "pushes"), ("fragment", "missed", "adaptive", "deferred", "push", "update")),
     "identity": ("life",), "shards": ("life",), "terms": ("welcome",), "boundary": ("step",), "data": ("lease",),
     "conns": ("conn",), "contact": ("conn",), "out": ("send",), "evaluations": ("send",), "warnings": ("send",),
-    "in": ("inbound",),
+    "in": ("inbound",), "counts": ("shard_counts",),
 }
 # Cores decide and do no I/O: they include none of these headers.
 PURE = ("common/status", "syncer/backup/catalog.c", "syncer/core", "syncer/merge", "syncer/history", "worker/link/core",

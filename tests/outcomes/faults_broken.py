@@ -6,7 +6,7 @@ import torch
 from draws import LENGTH, Fault, Machine
 
 STRONG, WEAK = Machine(batch=32), Machine(batch=4)
-NAMES_ONE = r"learners? ([\d, ]+?) (?:pulled|moves nothing|reports far more)|from learner (\d+)|limits learner (\d+)"
+NAMES_ONE = r"learners? ([\d, ]+?) (?:pulled|moves nothing)|from learner (\d+)|limits learner (\d+)"
 
 
 def named_in(texts):
@@ -82,10 +82,11 @@ class SkippedSteps(Broken):
 
 
 class RunningTotal(Broken):
-    """The learner passes all its tokens so far, in place of those of the step."""
+    """The learner passes all its tokens so far, in place of those of the step, until its owner sees the error."""
 
     kind = "running-total"
-    true_warnings = r"learner 0 reports far more tokens|TrainingTrouble"
+    true_warnings = r"WaitingForQuorum|BelowMinimum"
+    least_coverage = 0.9  # It reports up to four times its tokens in the 16 steps before the error.
 
     def in_script(self, trainer):
         report, total = trainer.report, 0
@@ -97,10 +98,16 @@ class RunningTotal(Broken):
 
         trainer.report = report_total
 
+    def act(self, job):
+        super().act(job)
+        log = job.dir / "logs/learner-0.log"
+        job.notes["error"] = job.until(lambda: "not a running total" in log.read_text(), "the step call's error")
+        job.set_flag("broken", False)
+
     def judge(self, result, control):
         yield from super().judge(result, control)
-        if 0 not in named_in(result.warnings):
-            yield "no warning names the learner whose counts are wrong"
+        if not result.notes.get("error"):
+            yield "the script got no error for its counts"
 
 
 @dataclasses.dataclass(frozen=True)

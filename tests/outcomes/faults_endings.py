@@ -1,5 +1,6 @@
-"""Draws of undisturbed jobs, and of what disturbs a job's end: absent shards, stops, and scripts that are cut short."""
+"""Draws of undisturbed jobs, and of what disturbs a job's end: absent shards, lost work, stops, cut scripts."""
 import re
+import resource
 import signal
 import time
 
@@ -129,40 +130,51 @@ class FrozenShard(Outage):
 
 
 class LostLearners(Outage):
-    """Learners are lost after the budget is used and before the shard is back."""
+    """Learners are lost while the shard is away. The job trains their work again, so the result must be right."""
+
+    # The shard returns with old weights.
+    true_warnings = f"{OUTAGE}|TrainingTrouble|the model gets worse|ModelGetsWorse"
+    most_tokens = 2.5
 
     def adapt(self, plan, rng):
         plan = super().adapt(plan, rng)
-        self.shard = max(self.shard, 1)  # Without shard 0, learners may pause before any shard has counted the budget.
+        self.shard = max(self.shard, 1)  # Shard 0 counts the tokens that the test waits for.
         return plan
-
-    def await_shard_0(self, job):
-        job.until(lambda: "to=Ended" in (job.dir / "logs/syncer-0.log").read_text(), "the end of shard 0")
-
-    def lose(self, job, learners):
-        self.begin(job)
-        self.await_shard_0(job)
-        for learner in learners():
-            job.diloco("kill", "run", "learner", learner)
-        self.last(job, PATIENCE_SECONDS)
-        self.mend(job)
-
-
-class OneSurvivor(LostLearners):
-    """Only the main learner stays, as after a long wait. Its work is enough."""
-
-    kind = "one-survivor"
-    most_tokens = 2.0  # A replacement trains while the shard waits, which can take as long as the whole job.
-    true_warnings = f"{OUTAGE}|after training"
 
     def main(self, job):
         return int(re.search(r" joined learner=(\d+) .*role=learner", (job.dir / "logs/syncer-0.log").read_text())[1])
 
+    def lose(self, job, share, spares_main=False):
+        self.begin(job)
+        job.reach(share)
+        for learner in set(range(len(job.plan.fleet))) - ({self.main(job)} if spares_main else set()):
+            job.diloco("kill", "run", "learner", learner)
+
+
+class EarlyOutage(LostLearners):
+    """The shard misses a fifth of the job for good, and the rest goes well."""
+
+    kind = "early-outage"
+    good_margin = Fault.good_margin
+    most_tokens = 1.6
+
     def act(self, job):
-        self.lose(job, lambda: set(range(len(job.plan.fleet))) - {self.main(job)})
+        self.lose(job, 0.3)
+        self.mend(job)
 
 
-class LateSurvivor(OneSurvivor):
+class OneSurvivor(LostLearners):
+    """The budget is used, and only the main learner stays, as after a long wait."""
+
+    kind = "one-survivor"
+
+    def act(self, job):
+        self.lose(job, 0.98, spares_main=True)
+        self.last(job, PATIENCE_SECONDS)
+        self.mend(job)
+
+
+class LateSurvivor(LostLearners):
     """The others are replaced during the outage, and a replacement finds the shard before the survivor does."""
 
     kind = "late-survivor"
@@ -171,41 +183,50 @@ class LateSurvivor(OneSurvivor):
         def joins():
             return (job.dir / f"logs/syncer-{self.shard}.log").read_text().count("role=learner uid")
 
-        self.begin(job)
-        job.reach(0.7)
-        for learner in set(range(len(job.plan.fleet))) - {self.main(job)}:
-            job.diloco("kill", "run", "learner", learner)
-        self.await_shard_0(job)
+        self.lose(job, 0.7, spares_main=True)
         survivor, before = f"learner-{self.main(job)}", joins()
         job.signal(survivor, signal.SIGSTOP)
         try:
             self.mend(job)
             job.until(lambda: joins() > before, "a replacement")
-            self.last(job, job.spec["sync"]["finishSeconds"] + 1)
+            self.last(job, 1)
         finally:
             job.signal(survivor, signal.SIGCONT)
 
 
 class LostWork(LostLearners):
-    """All work on the absent shard's fragments is lost."""
+    """The budget is used, and all work on the absent shard's fragments is lost."""
 
     kind = "lost-work"
-    ruins_model = True
-    last_word = r"^Failed: merging has stopped.*all shards have checkpoint"
-    true_warnings = f"{OUTAGE}|merging has stopped|MergingStopped|TrainingTrouble|the model gets worse"
 
     def act(self, job):
-        self.lose(job, lambda: range(len(job.plan.fleet)))
-        job.await_end()
-        named = re.search(r"all shards have checkpoint ([\d.]*\d)", (job.dir / "report.json").read_text())
-        job.notes["named"] = named and job.loss_of_checkpoint(named[1])
-        job.notes["log"] = (job.dir / f"logs/syncer-{self.shard}.log").read_text().rpartition("state restored")[2]
+        self.lose(job, 0.98)
+        self.last(job, PATIENCE_SECONDS)
+        self.mend(job)
 
-    def judge(self, result, control):
-        if result.phase == "Failed" and result.notes.get("named") is None:
-            yield "the job names no checkpoint that can be exported"
-        if "checkpoint id=" in result.notes.pop("log", ""):
-            yield "the shard has put its old weights into a checkpoint of the others' new ones"
+
+class FullDisk(Fault):
+    """A syncer can store nothing for most of the job. All learners are preempted before there is room again."""
+
+    kind = "full-disk"
+    true_warnings = (f"{OUTAGE}|cannot be stored|merging has stopped|MergingStopped|LowMergedShare|TrainingTrouble|"
+                     "reached the model|the model gets worse|ModelGetsWorse")
+    least_coverage = 0
+    most_tokens = 2.2
+
+    def adapt(self, plan, rng):
+        self.shard = rng.randrange(plan.shards)
+        return plan
+
+    def act(self, job):
+        job.reach(0.05)
+        syncer = job.pid_of(f"syncer-{self.shard}")
+        limits = resource.prlimit(syncer, resource.RLIMIT_FSIZE)
+        resource.prlimit(syncer, resource.RLIMIT_FSIZE, (4096, limits[1]))
+        job.reach(0.8)
+        for learner in range(len(job.plan.fleet)):
+            job.signal(f"learner-{learner}", signal.SIGKILL)
+        resource.prlimit(syncer, resource.RLIMIT_FSIZE, limits)
 
 
 class StopInOutage(Outage):

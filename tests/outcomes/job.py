@@ -180,11 +180,14 @@ class Job:
         else:
             (self.folder / "flags" / name).unlink(missing_ok=True)
 
-    def signal(self, name, number):
-        """Signal the newest process that `diloco run` has started under a name such as learner-0 or evaluator."""
+    def pid_of(self, name):
+        """Return the newest process that `diloco run` has started under a name such as learner-0 or evaluator."""
         starts = [event["text"] for event in self.events() if event["event"] == "started" and event["who"] == name]
+        return int(re.search(r"pid (\d+)", starts[-1])[1])
+
+    def signal(self, name, number):
         with contextlib.suppress(ProcessLookupError):
-            os.kill(int(re.search(r"pid (\d+)", starts[-1])[1]), number)
+            os.kill(self.pid_of(name), number)
 
     def until(self, condition, what):
         """Wait for a condition. Raise Over if the job ends first."""

@@ -254,6 +254,7 @@ static inline void join(uint32_t shards)
     }
     CU_ASSERT_TRUE_FATAL(wk_link_is_joined(link_));
     for (uint32_t s = 0; s < shards; s++) {
+        CU_ASSERT_TRUE(shards == 1 || sends(s, DL_WIRE_HEARTBEAT)); /* With what it has heard of the other shards. */
         CU_ASSERT_TRUE(sends(s, DL_WIRE_META));
         CU_ASSERT_EQUAL(next_act(s), WK_ACT_NONE);
     }

@@ -34,6 +34,7 @@ static struct endings {
     struct learner learners[PROCESSES_MAX];
     int step, spent_for, absent, main_pod;
     bool is_script, is_far_from_volume, is_stopped, is_flawed, lacks_learner_room;
+    bool awaits_shards; /* No syncer ends while another is away. With learners of 0.8.0 they do. */
 } endings;
 static char fault[1600];
 
@@ -80,7 +81,7 @@ static void take_work(struct process *syncer, struct shard *shard)
         shard->merged_until = endings.step;
         shard->checkpoint = DL_MIN(endings.step, BUDGET - 1) / CHECKPOINT_STEPS;
     }
-    if (shard->merged >= BUDGET) {
+    if (shard->merged >= BUDGET && !(endings.awaits_shards && endings.absent != NONE)) {
         shard->result = "succeeded";
     } else if (shard->told_to_finish > 0 && ++shard->told_to_finish > 20) {
         shard->result = shard->merged * world.replicas >= shard->job_tokens * 9 / 10 ? "succeeded" : "failed";
@@ -364,6 +365,7 @@ static void run_seed(uint64_t seed, int phases[3])
 {
     begin(seed, 1 + (seed % 5 > 0), 1 + (int)(seed / 5 % 4), seed / 20 % 2 == 0);
     enum action action = (enum action)draw(ACTIONS);
+    endings.awaits_shards = seed % 3 > 0;
     pass(draw(300));
     endings.is_far_from_volume = action == WAITS_LONG && draw(2) == 0;
     take_away(draw(world.shards));

@@ -1,5 +1,5 @@
-/* Tests what a whole core does with a learner that moves nothing (syncer/core/trust/idleness.h), reports wrong counts
- * (counts.h) or pulls the model away (blame.h), and with healthy learners that resemble one. */
+/* Tests what a whole core does with a learner that moves nothing (syncer/core/trust/idleness.h), or pulls the model
+ * away (blame.h), and with healthy learners that resemble one. */
 #include "common/mem.h"
 #include "common/merged_share.h"
 #include "common/spec/rule.h"
@@ -298,59 +298,20 @@ static void test_the_job_says_when_no_optimizer_steps_also_after_its_end(void)
     }
 }
 
-/* --- wrong counts --- */
+/* --- counts that jump --- */
 
-static uint64_t total_from; /* The step with which a running total begins. */
+HABIT(answers_get_longer, step->tokens *= time < 0 ? 1 : 200)
 
-HABIT(running_total, step->tokens *= is_broken ? (uint64_t)(time + ONSET + 1) - total_from : 1)
-HABIT(one_total, step->tokens *= is_broken && time == 0 ? ONSET : 1)
-HABIT(bytes_for_tokens, step->tokens *= is_broken ? 1000 : 1)
-
-static void test_a_count_that_jumps_is_replaced_and_named(void)
+/* The steps take as long as before. The library stops a running total (worker/link/running_total.h). */
+static void test_a_trusted_count_that_jumps_is_believed(void)
 {
-    static const habit_fn habits[] = {running_total, one_total, bytes_for_tokens};
+    static const habit_fn habits[] = {answers_get_longer};
     FOR_JOBS(job, habits, habit)
     {
-        total_from = 0;
         train(&job, habit, ONSET + 100);
-        double weight = job.batch * job.batch;
-        CU_ASSERT_DOUBLE_EQUAL(job.share, weight / (weight + job.count - 1), 0.01);
-        CU_ASSERT_EQUAL(rig_view(job.rig).tokens, (uint64_t)job.time * (job.batch + job.count - 1) * RIG_STEP_TOKENS);
-        CU_ASSERT(rig_view(job.rig).tokens_lost < rig_view(job.rig).tokens / 100);
-        CU_ASSERT(says(&job, "", "learner 0 " DL_WARNING_COUNT));
-        train(&job, habit, END);
-        end(&job, habit);
-        CU_ASSERT_EQUAL(says(&job, "", DL_WARNING_COUNT), habit != one_total);
+        CU_ASSERT_EQUAL(rig_view(job.rig).tokens, reported_tokens(&job));
+        CU_ASSERT_EQUAL(job.warnings, 0);
     }
-}
-
-/* After an edit, the total begins at zero with the new process, or goes on from a saved value. */
-static void test_a_new_process_with_a_running_total_is_not_believed(void)
-{
-    static const habit_fn habits[] = {running_total, running_total};
-    FOR_JOBS(job, habits, habit)
-    {
-        total_from = i < 4 ? ONSET : 0;
-        train(&job, habit, ONSET);
-        restart(&job);
-        train(&job, habit, END);
-        uint64_t steps = (uint64_t)END * (job.batch + job.count - 1) + (uint64_t)32 * 32 / 2 * job.batch;
-        CU_ASSERT(rig_view(job.rig).tokens <= steps * RIG_STEP_TOKENS);
-        CU_ASSERT(says(&job, "", "learner 0 " DL_WARNING_COUNT));
-    }
-}
-
-static void test_a_restarted_syncer_believes_no_running_total(void)
-{
-    struct job job = start(2, 8);
-    total_from = 0;
-    train(&job, running_total, END);
-    restart_syncer(&job, false);
-    struct rig *rig = job.rig;
-    train(&job, running_total, 2 * END);
-    CU_ASSERT_DOUBLE_EQUAL((double)rig_view(rig).tokens, 2.0 * END * 9 * RIG_STEP_TOKENS, 9 * RIG_STEP_TOKENS);
-    CU_ASSERT(says(&job, "", "learner 0 " DL_WARNING_COUNT));
-    rig_free(rig);
 }
 
 /* --- healthy learners --- */
@@ -390,7 +351,7 @@ static void test_healthy_habits_lose_nothing_and_get_no_warning(void)
     }
 }
 
-/* The guard may limit and name the learner whose pushes are longer, but nobody is idle or miscounts. */
+/* The guard may limit and name the learner whose pushes are longer, but nobody is idle. */
 static void test_unequal_schedules_and_batches_keep_their_tokens(void)
 {
     static const habit_fn habits[] = {rate_drops_earlier, rare_large_batch};
@@ -399,7 +360,7 @@ static void test_unequal_schedules_and_batches_keep_their_tokens(void)
         while (job.time < END) {
             train(&job, habit, job.time + 1);
             const struct sy_core_view view = rig_view(job.rig);
-            CU_ASSERT(strstr(view.warning, DL_WARNING_IDLE) == NULL && strstr(view.warning, DL_WARNING_COUNT) == NULL);
+            CU_ASSERT(strstr(view.warning, DL_WARNING_IDLE) == NULL);
         }
         CU_ASSERT_EQUAL(rig_view(job.rig).tokens, reported_tokens(&job));
     }
@@ -413,7 +374,7 @@ static void test_a_resized_learner_is_believed(void)
         restart(&job);
         job.batch = ranks;
         train(&job, healthy, END);
-        CU_ASSERT(rig_view(job.rig).tokens == reported_tokens(&job) && job.share > 0.95);
+        CU_ASSERT(rig_view(job.rig).tokens_trained == reported_tokens(&job) && job.share > 0.95);
         CU_ASSERT_STRING_EQUAL(rig_view(job.rig).warning, "");
         CU_ASSERT(ranks > 8 || job.warnings == 0);
         rig_free(job.rig);
@@ -563,27 +524,26 @@ static void test_only_learners_that_train_show_a_weight(void)
     rig_free(job.rig);
 }
 
-UNIT_MAIN(
-    "core_broken",
-    {"unequal schedules and batches keep their tokens", test_unequal_schedules_and_batches_keep_their_tokens},
-    {"a learner that moves nothing counts for nothing until it moves",
-     test_a_learner_that_moves_nothing_counts_for_nothing_until_it_moves},
-    {"an idle learner alone neither opens nor closes a round",
-     test_an_idle_learner_alone_neither_opens_nor_closes_a_round},
-    {"the job says when no optimizer steps, also after its end",
-     test_the_job_says_when_no_optimizer_steps_also_after_its_end},
-    {"a count that jumps is replaced and named", test_a_count_that_jumps_is_replaced_and_named},
-    {"a new process with a running total is not believed", test_a_new_process_with_a_running_total_is_not_believed},
-    {"a restarted syncer believes no running total", test_a_restarted_syncer_believes_no_running_total},
-    {"healthy habits lose nothing and get no warning", test_healthy_habits_lose_nothing_and_get_no_warning},
-    {"a resized learner is believed", test_a_resized_learner_is_believed},
-    {"the others' losses bring limits and one warning, and take them back",
-     test_the_others_losses_bring_limits_and_one_warning_and_take_them_back},
-    {"a job that succeeds in doubt names the suspect", test_a_job_that_succeeds_in_doubt_names_the_suspect},
-    {"nobody is blamed for a model that was ruined before", test_nobody_is_blamed_for_a_model_that_was_ruined_before},
-    {"the blame names no checkpoint that was judged before it",
-     test_the_blame_names_no_checkpoint_that_was_judged_before_it},
-    {"the blame does not wait for the list of checkpoints", test_the_blame_does_not_wait_for_the_list_of_checkpoints},
-    {"the blame outlasts a restart, but no rollback or new data",
-     test_the_blame_outlasts_a_restart_but_no_rollback_or_new_data},
-    {"only learners that train show a weight", test_only_learners_that_train_show_a_weight})
+UNIT_MAIN("core_broken",
+          {"unequal schedules and batches keep their tokens", test_unequal_schedules_and_batches_keep_their_tokens},
+          {"a learner that moves nothing counts for nothing until it moves",
+           test_a_learner_that_moves_nothing_counts_for_nothing_until_it_moves},
+          {"an idle learner alone neither opens nor closes a round",
+           test_an_idle_learner_alone_neither_opens_nor_closes_a_round},
+          {"the job says when no optimizer steps, also after its end",
+           test_the_job_says_when_no_optimizer_steps_also_after_its_end},
+          {"a trusted count that jumps is believed", test_a_trusted_count_that_jumps_is_believed},
+          {"healthy habits lose nothing and get no warning", test_healthy_habits_lose_nothing_and_get_no_warning},
+          {"a resized learner is believed", test_a_resized_learner_is_believed},
+          {"the others' losses bring limits and one warning, and take them back",
+           test_the_others_losses_bring_limits_and_one_warning_and_take_them_back},
+          {"a job that succeeds in doubt names the suspect", test_a_job_that_succeeds_in_doubt_names_the_suspect},
+          {"nobody is blamed for a model that was ruined before",
+           test_nobody_is_blamed_for_a_model_that_was_ruined_before},
+          {"the blame names no checkpoint that was judged before it",
+           test_the_blame_names_no_checkpoint_that_was_judged_before_it},
+          {"the blame does not wait for the list of checkpoints",
+           test_the_blame_does_not_wait_for_the_list_of_checkpoints},
+          {"the blame outlasts a restart, but no rollback or new data",
+           test_the_blame_outlasts_a_restart_but_no_rollback_or_new_data},
+          {"only learners that train show a weight", test_only_learners_that_train_show_a_weight})

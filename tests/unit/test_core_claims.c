@@ -1,5 +1,5 @@
-/* What learners say they have trained counts as far as it can be true (syncer/core/trust/claims.c): nobody can end the job,
- * move the learning rate or open rounds for the others by a claim. */
+/* What learners say they have trained counts as far as it can be true (syncer/core/trust/claims.c): nobody can end the
+ * job, move the learning rate or open rounds for the others by a claim. */
 #include "common/mem.h"
 #include "syncer/core/state.h"
 #include "tests/unit/core_rig.h"
@@ -59,13 +59,14 @@ static void test_liars_count_for_no_more_than_others(void)
     const uint32_t steps = 400;
     struct rig *rig = start(LEARNERS);
     uint32_t usual = train(rig, steps, LEARNERS, LEARNERS, 0);
-    CU_ASSERT_EQUAL(rig_view(rig).tokens, (uint64_t)steps * LEARNERS * RIG_STEP_TOKENS);
+    CU_ASSERT_EQUAL(rig_view(rig).tokens_trained, (uint64_t)steps * LEARNERS * RIG_STEP_TOKENS);
     CU_ASSERT_EQUAL(rig_view(rig).furthest_step, steps);
     rig_free(rig);
     for (uint32_t liars = 1; liars <= 3; liars++) { /* Several do not vouch for one another. */
         rig = start(LEARNERS);
         uint32_t opened = train(rig, steps, LEARNERS - liars, LEARNERS, 500);
-        CU_ASSERT(rig_view(rig).tokens <= ((uint64_t)steps * LEARNERS + liars * (AT_ONCE + 1)) * RIG_STEP_TOKENS);
+        CU_ASSERT(rig_view(rig).tokens_trained <=
+                  ((uint64_t)steps * LEARNERS + liars * (AT_ONCE + 1)) * RIG_STEP_TOKENS);
         CU_ASSERT(rig_view(rig).furthest_step <= steps + AT_ONCE + 1);
         CU_ASSERT(opened <= usual + usual * AT_ONCE / steps + rig->spec->sync.fragments);
         rig_free(rig);
@@ -81,7 +82,7 @@ static void test_the_first_to_report_is_not_believed_everything(void)
         claim(rig, 7, 1000000);
         claim(rig, 6, 1000000);
     }
-    CU_ASSERT(rig_view(rig).tokens <= 2 * 2 * AT_ONCE * RIG_STEP_TOKENS);
+    CU_ASSERT(rig_view(rig).tokens_trained <= 2 * 2 * AT_ONCE * RIG_STEP_TOKENS);
     CU_ASSERT_NOT_EQUAL(rig_view(rig).phase, SY_FINISHING);
     rig_free(rig);
 }
@@ -90,7 +91,7 @@ static void test_joining_anew_earns_nothing(void)
 {
     struct rig *rig = start(2);
     (void)train(rig, 10, 2, 2, 0);
-    uint64_t before = rig_view(rig).tokens;
+    uint64_t before = rig_view(rig).tokens_trained;
     for (uint32_t i = 0; i < 200; i++) {
         struct dl_wire_hello hello = rig_hello_of(rig, 5, 1000 + i);
         hello.incarnation = 1 + i;
@@ -101,7 +102,7 @@ static void test_joining_anew_earns_nothing(void)
         sy_core_on_leave(rig->core, rig->now_ns, member, SY_LEAVE_GOODBYE);
         rig_event(rig);
     }
-    CU_ASSERT(rig_view(rig).tokens - before <= AT_ONCE * RIG_STEP_TOKENS);
+    CU_ASSERT(rig_view(rig).tokens_trained - before <= AT_ONCE * RIG_STEP_TOKENS);
     CU_ASSERT(rig_view(rig).furthest_step <= 10 + AT_ONCE);
     rig_free(rig);
 }
@@ -118,7 +119,7 @@ static void test_a_learner_that_was_away_counts_in_full(void)
     rig->members[2].tokens += 1000 * RIG_STEP_TOKENS;
     uint32_t member;
     CU_ASSERT_EQUAL(rig_rejoin(rig, 2, 2, &member), DL_OK);
-    CU_ASSERT_EQUAL(rig_view(rig).tokens, 3 * 1100 * RIG_STEP_TOKENS);
+    CU_ASSERT_EQUAL(rig_view(rig).tokens_trained, 3 * 1100 * RIG_STEP_TOKENS);
     rig_free(rig);
 }
 
@@ -141,7 +142,7 @@ static void test_what_was_trained_without_a_syncer_counts(void)
     rig->members[0] = (struct rig_member){.step = 6000, .tokens = 600000, .version = {9, 9, 9, 9}};
     uint32_t member;
     CU_ASSERT_EQUAL(rig_rejoin(rig, 0, 0, &member), DL_OK);
-    CU_ASSERT_EQUAL(rig_view(rig).tokens, 600000);
+    CU_ASSERT_EQUAL(rig_view(rig).tokens_trained, 600000);
     CU_ASSERT_EQUAL(rig_view(rig).furthest_step, 6000);
     rig_free(rig);
 }
@@ -202,10 +203,10 @@ static void test_long_service_ends_no_job(void)
         rig->spec->sync.grace.max_seconds = 5;
         rig->spec->sync.trust = cases[i].trust;
         uint32_t told = train_and_merge(rig, 1000, i == 0 ? 1 : 64, cases[i].norm);
-        uint64_t before = rig_view(rig).tokens;
+        uint64_t before = rig_view(rig).tokens_trained;
         told += train_and_merge(rig, 1000, 1000, cases[i].norm);
         CU_ASSERT_EQUAL(told, cases[i].trust == DL_TRUST_KNOWN ? 1 : 0);
-        double own = (double)(rig_view(rig).tokens - before) / (1000 * RIG_STEP_TOKENS) - 3;
+        double own = (double)(rig_view(rig).tokens_trained - before) / (1000 * RIG_STEP_TOKENS) - 3;
         CU_ASSERT(own >= cases[i].least && own <= cases[i].most);
         rig_free(rig);
     }
@@ -257,9 +258,9 @@ static void test_weightless_pushes_earn_no_speed(void)
                 rig_apply(rig, m, p);
             }
         }
-        before = turn == 999 ? rig_view(rig).tokens : before;
+        before = turn == 999 ? rig_view(rig).tokens_trained : before;
     }
-    double own = (double)(rig_view(rig).tokens - before) / (1000 * RIG_STEP_TOKENS) - 3;
+    double own = (double)(rig_view(rig).tokens_trained - before) / (1000 * RIG_STEP_TOKENS) - 3;
     CU_ASSERT(own <= SY_SPEED_LEAST + 0.1);
     rig_free(rig);
 }
@@ -273,14 +274,14 @@ static void test_a_hiccup_ends_no_job(void)
         uint32_t member;
         CU_ASSERT_EQUAL(rig_rejoin(rig, m, (int32_t)m, &member), DL_OK);
     }
-    uint64_t before = rig_view(rig).tokens;
+    uint64_t before = rig_view(rig).tokens_trained;
     for (uint32_t i = 0; i < 4; i++) {
         rig->now_ns += RIG_MS / 100;
         for (uint32_t m = 0; m < 4; m++) {
             claim(rig, m, m < 3 ? 1 : 1000000);
         }
     }
-    CU_ASSERT(rig_view(rig).tokens - before < 2 * 2000 * 2 * RIG_STEP_TOKENS);
+    CU_ASSERT(rig_view(rig).tokens_trained - before < 2 * 2000 * 2 * RIG_STEP_TOKENS);
     rig_free(rig);
 }
 
@@ -363,7 +364,7 @@ static void test_a_lone_learner_counts_in_full_after_a_restart(void)
         rig->now_ns += rig->step_ns;
         claim(rig, member, 1);
     }
-    CU_ASSERT_EQUAL(rig_view(rig).tokens, 1 + 10 * AT_ONCE * RIG_STEP_TOKENS);
+    CU_ASSERT_EQUAL(rig_view(rig).tokens_trained, 1 + 10 * AT_ONCE * RIG_STEP_TOKENS);
     rig_free(rig);
 }
 
@@ -409,7 +410,7 @@ static double count_beside_slow_peers(const struct uneven *job, bool *is_told)
             }
         }
     }
-    double counted = (double)rig_view(rig).tokens / RIG_STEP_TOKENS - (double)others;
+    double counted = (double)rig_view(rig).tokens_trained / RIG_STEP_TOKENS - (double)others;
     rig_free(rig);
     return counted;
 }
@@ -500,11 +501,11 @@ static void test_resized_learners_count_in_full(void)
         resize(rig, gangs, learner, 1);
     }
     tokens += train_gangs(rig, gangs, 200);
-    CU_ASSERT_EQUAL(rig_view(rig).tokens, tokens);
+    CU_ASSERT_EQUAL(rig_view(rig).tokens_trained, tokens);
     resize(rig, gangs, 3, 1);
     resize(rig, gangs, 0, 6);
     tokens += train_gangs(rig, gangs, 200);
-    CU_ASSERT_EQUAL(rig_view(rig).tokens, tokens);
+    CU_ASSERT_EQUAL(rig_view(rig).tokens_trained, tokens);
     for (uint32_t g = 0; g < 4; g++) {
         CU_ASSERT_EQUAL(rig->core->conduct[gangs[g].member].refused, 0);
     }

@@ -725,7 +725,7 @@ static void test_restored_tokens(void)
     CU_ASSERT_EQUAL(rig->welcome.epoch, 7);
     CU_ASSERT_EQUAL(rig->welcome.fragments[2].version, 9);
     CU_ASSERT_EQUAL(rig_count(rig, SY_ACT_SEND), 4);
-    CU_ASSERT_EQUAL(rig_view(rig).tokens, 5200);
+    CU_ASSERT_EQUAL(rig_view(rig).tokens_trained, 5200);
     CU_ASSERT_EQUAL(rig_view(rig).furthest_step, 40);
     CU_ASSERT_EQUAL(rig_view(rig).joins, 4);
     CU_ASSERT_EQUAL(rig_view(rig).tokens_merged, 1000); /* A fragment, of four. */
@@ -738,7 +738,7 @@ static void test_restored_tokens(void)
     hello = rig_hello_of(rig, 1, 2);
     hello.tokens = 2500;
     CU_ASSERT_EQUAL(rig_hello(rig, &hello, &member), DL_OK);
-    CU_ASSERT_EQUAL(rig_view(rig).tokens, 7700); /* Nobody had counted any of it. */
+    CU_ASSERT_EQUAL(rig_view(rig).tokens_trained, 7700); /* Nobody had counted any of it. */
     struct dl_wire_hello late = rig_hello_of(rig, 0, 99);
     snprintf(late.uid, sizeof late.uid, "older");
     uint32_t nobody;

@@ -1,4 +1,5 @@
-/* Tests the job's count of steps (syncer/core/rounds/steps.h), and how its stage is decided (syncer/core/rounds/stage.h). */
+/* Tests the job's count of steps (syncer/core/rounds/steps.h), and how its stage is decided
+ * (syncer/core/rounds/stage.h). */
 #include "common/mem.h"
 #include "tests/unit/core_rig.h"
 

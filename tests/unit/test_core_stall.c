@@ -113,7 +113,7 @@ static void restart(struct rig *rig)
     CU_ASSERT_TRUE(sy_core_restore_guard(rig->core, 0, guard, size));
 }
 
-static void test_a_stalled_job_fails_also_after_a_restart(void)
+static void test_a_stalled_job_fails_and_makes_up_for_it_after_a_restart(void)
 {
     struct rig *rig = start(1);
     train(rig, 500, 1);
@@ -124,8 +124,8 @@ static void test_a_stalled_job_fails_also_after_a_restart(void)
     restart(rig);
     rig_tick(rig, 0);
     rig_apply(rig, rig_join(rig, 0), 0);
-    CU_ASSERT_TRUE(ends_as(rig, 1, DL_STOP_FAILED));
-    CU_ASSERT_TRUE(says_stalled(rig));
+    CU_ASSERT_TRUE(ends_as(rig, 1, DL_STOP_SUCCEEDED));
+    CU_ASSERT(rig->members[0].step >= BUDGET_STEPS - 500);
     rig_free(rig);
 }
 
@@ -174,7 +174,7 @@ static void test_a_shard_that_returns_succeeds_only_with_the_missed_work(void)
 {
     for (int seconds = 0; seconds <= 100; seconds += 50) {
         CU_ASSERT_EQUAL(end_after_outage(1500, seconds, 1), DL_STOP_SUCCEEDED);
-        CU_ASSERT_EQUAL(end_after_outage(750, seconds, 1), DL_STOP_SUCCEEDED); /* The other learners are gone. */
+        CU_ASSERT_EQUAL(end_after_outage(750, seconds, 1), DL_STOP_FAILED); /* The other learners are gone. */
         CU_ASSERT_EQUAL(end_after_outage(100, seconds, 1), DL_STOP_FAILED);
         CU_ASSERT_EQUAL(end_after_outage(1500, seconds, (double)NAN), DL_STOP_FAILED);
     }
@@ -207,9 +207,10 @@ static enum dl_stop_result end_long_after_outage(bool has_kept_work, uint64_t lo
     return view.stop_result;
 }
 
-static void test_one_learner_stands_in_for_an_outage_in_mid_run(void)
+static void test_a_shard_that_is_told_to_finish_without_much_work_fails(void)
 {
-    CU_ASSERT_EQUAL(end_long_after_outage(true, 400), DL_STOP_SUCCEEDED);
+    CU_ASSERT_EQUAL(end_long_after_outage(true, 40), DL_STOP_SUCCEEDED);
+    CU_ASSERT_EQUAL(end_long_after_outage(true, 400), DL_STOP_FAILED);
     CU_ASSERT_EQUAL(end_long_after_outage(false, 400), DL_STOP_FAILED);
     CU_ASSERT_EQUAL(end_long_after_outage(false, 800), DL_STOP_FAILED);
 }
@@ -338,7 +339,7 @@ static struct rig *return_with_replacements(struct outage outage)
         rig->core, &(struct sy_core_incarnation){
                        .nonce = 100, .born = 1, .admission = 1, .tokens = survivor.tokens, .uid = "pod-0"});
     if (outage.is_at_end) {
-        sy_core_set_job_tokens(rig->core, rig->spec->training.token_budget);
+        sy_core_set_job_tokens(rig->core, rig_view(rig).tokens + (uint64_t)1600 * RIG_STEP_TOKENS);
         sy_core_on_stop_request(rig->core, rig->now_ns, DL_STOP_SUCCEEDED, "another shard has finished");
     }
     for (uint32_t id = 1; id < outage.learners; id++) {
@@ -422,7 +423,7 @@ static void test_missed_work_that_the_guard_clips_is_no_success(void)
 static void test_a_replacement_does_not_make_up_for_the_missed_work(void)
 {
     struct rig *rig = return_with_replacements(
-        (struct outage){.learners = 2, .replaced_steps = 1000, .is_at_end = true, .trust = DL_TRUST_KNOWN});
+        (struct outage){.learners = 2, .replaced_steps = 2000, .is_at_end = true, .trust = DL_TRUST_KNOWN});
     for (int i = 0; i < 1000 && rig_view(rig).phase != SY_ENDED; i++) {
         rig_tick(rig, RIG_SECOND);
         if (rig_pull(rig, 1, 0) == NULL) {
@@ -445,14 +446,14 @@ static void test_a_shard_that_was_frozen_waits_for_the_learners(void)
     struct rig *rig = start(1);
     uint32_t member = SY_NO_MEMBER;
     train(rig, 500, 1);
-    CU_ASSERT_FALSE(sy_core_is_behind(rig->core));
+    CU_ASSERT(sy_core_joins_checkpoint(rig->core));
     rig->now_ns += (int64_t)(rig->spec->sync.timeout_seconds * RIG_SECOND);
     while (rig->members[0].step < BUDGET_STEPS) {
         rig_step(rig, 0);
     }
     sy_core_on_leave(rig->core, rig->now_ns, 0, SY_LEAVE_LOST);
     rig_tick(rig, 30 * RIG_SECOND);
-    CU_ASSERT(sy_core_is_behind(rig->core) && !says_stalled(rig));
+    CU_ASSERT(!says_stalled(rig));
     CU_ASSERT_FATAL(rig_view(rig).phase == SY_FINISHING && rig_rejoin(rig, 0, 0, &member) == DL_OK);
     deliver_kept_work(rig, 1);
     CU_ASSERT(rig_view(rig).phase == SY_ENDED && rig_view(rig).stop_result == DL_STOP_SUCCEEDED);
@@ -562,7 +563,8 @@ UNIT_MAIN(
     {"replacements do not outvote the learner that stayed", test_replacements_do_not_outvote_the_learner_that_stayed},
     {"missed work that the guard clips is no success", test_missed_work_that_the_guard_clips_is_no_success},
     {"a replacement does not make up for the missed work", test_a_replacement_does_not_make_up_for_the_missed_work},
-    {"one learner stands in for an outage in mid-run", test_one_learner_stands_in_for_an_outage_in_mid_run},
+    {"a shard that is told to finish without much work fails",
+     test_a_shard_that_is_told_to_finish_without_much_work_fails},
     {"a shard that has just returned stays for the others", test_a_shard_that_has_just_returned_stays_for_the_others},
     {"the work of an outage is applied once", test_the_work_of_an_outage_is_applied_once},
     {"a failover hides no warning", test_a_failover_hides_no_warning},
@@ -572,4 +574,5 @@ UNIT_MAIN(
     {"the merged share falls while nothing merges", test_the_merged_share_falls_while_nothing_merges},
     {"a learner that never comes blocks nothing", test_a_learner_that_never_comes_blocks_nothing},
     {"a stall is reported while it lasts", test_a_stall_is_reported_while_it_lasts},
-    {"a stalled job fails also after a restart", test_a_stalled_job_fails_also_after_a_restart})
+    {"a stalled job fails, and makes up for it after a restart",
+     test_a_stalled_job_fails_and_makes_up_for_it_after_a_restart})

@@ -1,5 +1,5 @@
-/* Tests whom the learners' losses put in doubt and blame (syncer/core/loss/cross_check.h), over generated fleets, intervals and
- * amounts of noise. The losses are made up here, in the shapes that real runs have shown. */
+/* Tests whom the learners' losses put in doubt and blame (syncer/core/loss/cross_check.h), over generated fleets,
+ * intervals and amounts of noise. The losses are made up here, in the shapes that real runs have shown. */
 #include <math.h>
 #include <stdlib.h>
 #include <string.h>

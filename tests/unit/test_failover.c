@@ -105,6 +105,8 @@ static void test_record_has_all_totals(void)
     static struct sy_failover_record sent, got;
     struct dl_buf text = {0};
     memset(&sent.totals, 0x5a, sizeof sent.totals);
+    sent.totals.has_fragment_tokens = 0; /* A takeover has other weights, and derives these from its learners. */
+    memset(sent.totals.fragment_tokens, 0, sizeof sent.totals.fragment_tokens);
     memset(&sent.totals.first_evaluation, 0, sizeof sent.totals.first_evaluation); /* These have padding. */
     memset(&sent.totals.last_evaluation, 0, sizeof sent.totals.last_evaluation);
     CU_ASSERT_EQUAL_FATAL(sy_failover_record_encode(&sent, SECRET, &text, &err), DL_OK);

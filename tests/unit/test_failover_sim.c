@@ -160,7 +160,7 @@ static void test_a_failover_keeps_the_work_and_the_data(void)
         CU_ASSERT(pass(&run, 3 * TRAINING_SECONDS) && run.is_over);
         sy_core_view(sim_world_core(run.world, 0), sim_world_now(run.world), &view);
         CU_ASSERT_EQUAL(view.stop_result, DL_STOP_SUCCEEDED);
-        CU_ASSERT((double)view.tokens_merged >= 0.95 * (double)view.tokens);
+        CU_ASSERT((double)view.tokens_merged >= 0.95 * (double)view.tokens_trained);
         for (uint32_t n = 0; n < run.spec->learners.replicas; n++) {
             struct sim_learner_view learner;
             sim_world_learner(run.world, n, &learner);

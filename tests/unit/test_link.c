@@ -90,6 +90,31 @@ static void test_any_id_asks_shard_0_first(void)
     end();
 }
 
+static uint64_t hear(uint32_t shard, uint64_t tokens, uint64_t surplus)
+{
+    struct wk_link_view view;
+    in.type = DL_WIRE_HEARTBEAT;
+    in.as.heartbeat = (struct dl_wire_heartbeat){.tokens = tokens, .lead = {surplus, DL_LEAD_CONFIRMED}};
+    say(shard);
+    wk_link_view(link_, &view);
+    return view.tokens_all;
+}
+
+static void test_the_count_is_that_of_the_lowest_shard(void)
+{
+    begin(2);
+    join(2);
+    CU_ASSERT_EQUAL(hear(0, 500, 0), 500);
+    CU_ASSERT_EQUAL(hear(1, 600, 0), 600);
+    CU_ASSERT(next_act(0) == WK_ACT_NONE && next_act(1) == WK_ACT_NONE);
+    CU_ASSERT_EQUAL(hear(0, 900, 0), 900);
+    CU_ASSERT_EQUAL(hear(1, 200, 0), 200); /* It has lost work. */
+    CU_ASSERT(sends(0, DL_WIRE_HEARTBEAT) && act.message->as.heartbeat.lead.surplus == 700);
+    CU_ASSERT_EQUAL(hear(0, 950, 0), 250);   /* Shard 0 has not heard that yet, */
+    CU_ASSERT_EQUAL(hear(0, 300, 700), 300); /* and now it has. */
+    end();
+}
+
 static void refuse(enum dl_refusal code)
 {
     connect(0);
@@ -573,7 +598,8 @@ static void test_wrong_configurations(void)
     wk_link_free(NULL);
 }
 
-UNIT_MAIN("link", {"hello", test_hello_says_who_and_what_is_held},
+UNIT_MAIN("link", {"the count is that of the lowest shard", test_the_count_is_that_of_the_lowest_shard},
+          {"hello", test_hello_says_who_and_what_is_held},
           {"layout mismatch", test_layout_mismatch_is_final_and_names_both},
           {"wrong shard", test_wrong_shard_or_count_is_final}, {"any id", test_any_id_asks_shard_0_first},
           {"refusals", test_temporary_refusal_is_retried_final_ones_are_not},

@@ -58,6 +58,7 @@ static void join_for_data(uint32_t shards)
     lease(1, 1000, 16, false);
     CU_ASSERT_EQUAL(boundary(), WK_STEP_GO);
     for (uint32_t s = 0; s < shards; s++) {
+        CU_ASSERT_TRUE(shards == 1 || sends(s, DL_WIRE_HEARTBEAT)); /* With what it has heard of the other shards. */
         CU_ASSERT_TRUE(sends(s, DL_WIRE_META));
         CU_ASSERT_EQUAL(next_act(s), WK_ACT_NONE);
     }

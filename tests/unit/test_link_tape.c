@@ -66,6 +66,7 @@ static void test_what_a_push_depends_on_goes_before_it(void)
     say(0);
     pull(0, 0, 1, 2);
     boundary();
+    CU_ASSERT_TRUE(sends(0, DL_WIRE_HEARTBEAT));
     CU_ASSERT_TRUE_FATAL(sends(0, DL_WIRE_TAPE));
     CU_ASSERT_EQUAL(tape->position, 4);
     CU_ASSERT_EQUAL(tape->count, FRAGMENTS);

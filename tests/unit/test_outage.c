@@ -7,7 +7,7 @@
 #define BUDGET 150000
 #define STEP_TOKENS 128
 
-static void run_outage(uint32_t shards)
+static struct sim_world *start(uint32_t shards, struct dl_spec **spec)
 {
     char text[512];
     int size = snprintf(text, sizeof text,
@@ -15,16 +15,23 @@ static void run_outage(uint32_t shards)
                         "  training: {tokenBudget: %d, batchSequences: 4, model: {sequenceLength: 32}}\n"
                         "  learners: {replicas: 2, max: 2}\n  syncer: {shards: %u}\n  sync: {warmup: {steps: 0}}\n",
                         BUDGET, shards);
-    struct dl_spec *spec = NULL;
     struct dl_err err;
-    CU_ASSERT_EQUAL_FATAL(dl_spec_parse(text, (size_t)size, "sim", &spec, NULL, &err), DL_OK);
-    struct sim_config config = {.seed = 1, .spec = spec, .step_tokens = STEP_TOKENS};
+    CU_ASSERT_EQUAL_FATAL(dl_spec_parse(text, (size_t)size, "sim", spec, NULL, &err), DL_OK);
+    struct sim_config config = {.seed = 1, .spec = *spec, .step_tokens = STEP_TOKENS};
     sim_faults_none(&config.faults);
     config.faults.step_seconds = 0.5;    /* The job would take five minutes. */
     config.faults.restart_seconds = 1e6; /* Otherwise the syncer restarts by itself, earlier than asked. */
     struct sim_world *world = NULL;
-    bool over = false;
     CU_ASSERT_EQUAL_FATAL(sim_world_new(&config, &world, &err), DL_OK);
+    return world;
+}
+
+static void run_outage(uint32_t shards)
+{
+    struct dl_spec *spec = NULL;
+    struct dl_err err;
+    struct sim_world *world = start(shards, &spec);
+    bool over = false;
     CU_ASSERT_EQUAL_FATAL(sim_world_run(world, 30 * SECOND, &over, &err), DL_OK);
     sim_world_crash(world, 0, 900);
     CU_ASSERT_EQUAL_FATAL(sim_world_run(world, 900 * SECOND, &over, &err), DL_OK);
@@ -34,10 +41,40 @@ static void run_outage(uint32_t shards)
     sy_core_view(sim_world_core(world, 0), sim_world_now(world), &view);
     CU_ASSERT(view.phase == SY_ENDED && view.stop_result == DL_STOP_SUCCEEDED);
     CU_ASSERT(view.tokens >= BUDGET && view.tokens <= BUDGET + BUDGET / 10);
-    /* Once one shard has succeeded, another is told to finish and does not wait for its learners to reconnect. */
-    CU_ASSERT(shards > 1 || view.tokens_merged >= BUDGET);
+    CU_ASSERT(view.tokens_merged >= BUDGET);
     sim_world_free(world);
     dl_spec_free(spec);
+}
+
+/* Shard 1 is away from second 15 until `back_seconds`, and both learners are killed just before it returns. */
+static void run_lost_work(int64_t back_seconds)
+{
+    struct dl_spec *spec = NULL;
+    struct dl_err err;
+    struct sim_world *world = start(2, &spec);
+    bool over = false;
+    CU_ASSERT_EQUAL_FATAL(sim_world_run(world, 15 * SECOND, &over, &err), DL_OK);
+    sim_world_crash(world, 1, (double)back_seconds - 15);
+    CU_ASSERT_EQUAL_FATAL(sim_world_run(world, (back_seconds - 1) * SECOND, &over, &err), DL_OK);
+    sim_world_kill(world, 0, 2);
+    sim_world_kill(world, 1, 2);
+    CU_ASSERT_EQUAL_FATAL(sim_world_run(world, (back_seconds + 400) * SECOND, &over, &err), DL_OK);
+    for (uint32_t shard = 0; shard < 2; shard++) {
+        struct sy_core_view view;
+        sy_core_view(sim_world_core(world, shard), sim_world_now(world), &view);
+        CU_ASSERT(view.phase == SY_ENDED && view.stop_result == DL_STOP_SUCCEEDED);
+        /* The simulated syncers report their counts only every five seconds. */
+        CU_ASSERT(view.tokens_merged >= BUDGET - BUDGET / 40);
+        CU_ASSERT(shard == 0 || view.tokens_merged <= BUDGET + BUDGET / 40);
+    }
+    sim_world_free(world);
+    dl_spec_free(spec);
+}
+
+static void test_the_job_trains_again_what_a_shard_has_missed(void)
+{
+    run_lost_work(80);
+    run_lost_work(900);
 }
 
 static void test_learners_pause_at_the_budget_and_keep_their_work(void)
@@ -46,5 +83,5 @@ static void test_learners_pause_at_the_budget_and_keep_their_work(void)
     run_outage(2);
 }
 
-UNIT_MAIN("outage",
+UNIT_MAIN("outage", {"the job trains again what a shard has missed", test_the_job_trains_again_what_a_shard_has_missed},
           {"learners pause at the budget and keep their work", test_learners_pause_at_the_budget_and_keep_their_work})

@@ -53,7 +53,8 @@ static void test_nothing_lost_without_losses(void)
     dl_spec_free(spec);
 }
 
-/* Two of four learners are away for 20 s each, which is a tenth of what all could have done. */
+/* Two of four learners are away for 20 s each, which is a tenth of what all could have done. Their unmerged
+ * steps, half an interval each, take another 3 s. */
 static void test_a_learner_that_is_away(void)
 {
     struct dl_spec *spec = NULL;
@@ -63,7 +64,7 @@ static void test_a_learner_that_is_away(void)
     past.losses = losses;
     past.loss_count = 2;
     struct sim_outcome out = predict(&past);
-    CU_ASSERT_DOUBLE_EQUAL(out.seconds, past.truth.seconds + 10, 3);
+    CU_ASSERT_DOUBLE_EQUAL(out.seconds, past.truth.seconds + 10 + 3, 3);
     CU_ASSERT_DOUBLE_EQUAL(out.goodput, 0.91, 0.03);
     losses[1].away_seconds = -1; /* It never comes back. */
     CU_ASSERT(predict(&past).seconds > out.seconds + 5);

@@ -83,7 +83,7 @@ static double finish(struct job *job)
 {
     run_until(job, 10000);
     CU_ASSERT(job->view.phase == SY_ENDED && job->view.stop_result == DL_STOP_SUCCEEDED);
-    CU_ASSERT_EQUAL(job->view.tokens_merged + job->view.tokens_lost, job->view.tokens);
+    CU_ASSERT_EQUAL(job->view.tokens_merged + job->view.tokens_lost, job->view.tokens_trained);
     double worst = 1;
     for (uint32_t n = 0; n < LEARNERS; n++) {
         struct sim_learner_view truth;

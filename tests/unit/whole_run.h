@@ -75,7 +75,7 @@ static inline enum dl_rc whole_run(const struct whole_job *job, uint64_t seed, s
         *out = (struct whole_run){.seconds = (double)sim_world_now(world) / 1e9,
                                   .remote_bytes = (double)sim_world_counts(world)->remote_bytes,
                                   .tokens_merged = view.tokens_merged,
-                                  .tokens = view.tokens};
+                                  .tokens = view.tokens_trained};
     }
     sim_world_free(world);
     dl_spec_free(spec);

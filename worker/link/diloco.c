@@ -471,6 +471,11 @@ int diloco_step(struct diloco *d, uint64_t tokens, float loss, struct diloco_inf
     if (d->phase == WK_PHASE_OVER) {
         wk_fill_info(d, info);
         code = end_of(d, error);
+    } else if (!wk_running_total_check(&d->running_total, &tokens)) {
+        code = wk_set_error(error, DILOCO_EINVAL,
+                            "step: `tokens` has grown by a batch in each of the last %d steps, to %llu: pass the "
+                            "tokens of that one step, not a running total",
+                            WK_RUNNING_TOTAL_STEPS, (unsigned long long)tokens);
     } else {
         d->watchdog.trainer = dl_thread_id();
         wk_serve_pause(d->recovery.serve, 0, 0);

@@ -115,7 +115,7 @@ struct diloco_info {        /* After a step or a join. */
     uint32_t learner;       /* This learner's id. */
     uint64_t step;          /* t_m: inner steps of this incarnation. */
     uint64_t ensemble_step; /* The furthest learner's, as last heard. */
-    uint64_t tokens_all;    /* Trained by all, as last heard. */
+    uint64_t tokens_all;    /* The job's count, as last heard. It falls when work is lost. */
     uint64_t token_budget;
     uint32_t learners; /* Wanted number of learners. */
     uint32_t connected_shards, shards;
@@ -461,7 +461,8 @@ DILOCO_API int diloco_shuffled(uint64_t seed, uint64_t items, uint64_t first, ui
                                struct diloco_error *error);
 
 /* Call at every inner-step boundary, after the optimiser's update. `tokens`: trained in this step. `loss`: its loss,
- * NaN when unknown. Applies updates that have arrived, answers pulls with a snapshot. Returns enum diloco_result. */
+ * NaN when unknown. Applies updates that have arrived, answers pulls with a snapshot. Returns enum diloco_result, or
+ * DILOCO_EINVAL once `tokens` is plainly a running total. */
 DILOCO_API int diloco_step(struct diloco *d, uint64_t tokens, float loss, struct diloco_info *info,
                            struct diloco_error *error);
 

@@ -7,6 +7,7 @@
 #include "worker/link/diloco.h"
 #include "worker/link/net/thread.h"
 #include "worker/link/peers/recovery.h"
+#include "worker/link/running_total.h"
 #include "worker/link/watchdog.h"
 
 #define WK_TIMEOUT_MAX_S (30.0 * 86400)
@@ -38,6 +39,7 @@ struct diloco {
     uint32_t tensor_count, tensor_capacity;
     uint64_t waited_before_ns, updates_before; /* At the start of the current call. */
     bool said_goodbye;
+    struct wk_running_total running_total;
     int (*fill)(void *context); /* Gives the tensors their first values; NULL: they have them, or were given some. */
     void *fill_context;
     struct diloco_memory memory; /* `read` is NULL: tensors are registered as memory. */

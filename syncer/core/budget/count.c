@@ -1,163 +1,243 @@
-/* Counts merged, pending and lost tokens (count.h). */
+/* Counts each fragment's merged and pending tokens (count.h). */
 #include "syncer/core/budget/count.h"
 
-#include <assert.h>
 #include <string.h>
 
 #include "common/mem.h"
 
-/* In rounds, and in intervals of the learner's own steps: twice what the slowest link that is planned for takes. Either
- * alone would blame a learner for being much slower or much faster than the others. */
-#define OVERDUE (2 * SY_SLOWEST_INTERVALS)
+/* Twice what the slowest link that is planned for takes. */
+#define OVERDUE_INTERVALS (2 * SY_SLOWEST_INTERVALS)
+/* The tolerance is this share of the job's training so far, but from OVERDUE_INTERVALS to TOLERATED_INTERVALS_MAX. */
+#define TOLERATED_SHARE 0.05
+#define TOLERATED_INTERVALS_MAX 64.0
 
-static uint64_t minus(uint64_t a, uint64_t b)
+uint64_t sy_count_interval_tokens(const struct sy_count *count)
 {
-    return a > b ? a - b : 0;
+    double step_tokens = (double)count->claims->tokens / fmax((double)sy_claims_job_step(count->claims), 1);
+    return (uint64_t)fmin(step_tokens * sy_steady_interval(count->claims->links), 1e16);
 }
 
-void sy_work_assign(struct sy_work *work, uint32_t m, uint64_t undone_tokens)
+uint64_t sy_count_tolerance(const struct sy_count *count)
 {
-    struct sy_fragment_work *fragments = work->members[m].fragments;
-    memset(fragments, 0, work->shard->fragment_count * sizeof *fragments);
-    work->members[m] = (struct sy_member_work){.undone_tokens = undone_tokens, .fragments = fragments};
+    double interval = (double)sy_count_interval_tokens(count), share = TOLERATED_SHARE * (double)count->claims->tokens;
+    return (uint64_t)fmin(fmax(share, OVERDUE_INTERVALS * interval), TOLERATED_INTERVALS_MAX * interval);
 }
 
-/* Only the job's total is stored. After a restart each learner starts from the job's merged share. */
-void sy_work_restore(struct sy_work *work, uint32_t m, uint64_t pushes_merged)
+uint64_t sy_count_held(const struct sy_count *count)
 {
-    uint32_t count = work->shard->fragment_count;
-    double all = (double)work->claims->tokens;
-    double share = all > 0 ? fmin((double)work->tokens_merged / count / all, 1) : 0;
-    uint64_t merged = (uint64_t)(share * (double)work->claims->members[m].tokens);
-    work->members[m].pushes_merged = pushes_merged;
-    for (uint32_t i = 0; i < count; i++) {
-        work->members[m].fragments[i] = (struct sy_fragment_work){.merged = merged, .retired = merged};
+    uint64_t held = count->own, tolerance = sy_count_tolerance(count);
+    for (uint32_t i = 0; i < count->shard->fragment_count; i++) {
+        held = DL_MIN(held, count->merged[i] + tolerance);
     }
+    return held;
 }
 
-void sy_work_unrecorded(struct sy_work *work, uint32_t m, uint64_t tokens)
+/* --- pending work --- */
+
+/* Rounds alone would blame a learner that is much slower than the others, and steps alone one that is much faster. */
+bool sy_count_is_overdue(const struct sy_count *count, uint32_t local, uint32_t m)
 {
-    work->members[m].undone_tokens += tokens;
-    work->unrecorded_tokens += tokens;
+    const struct sy_report *report = &count->claims->reports->members[m];
+    uint64_t rounds = sy_minus(count->shard->fragments[local].version, report->copies[local].version);
+    uint64_t tokens = sy_minus(report->tokens, count->members[m].fragments[local].settled);
+    return (double)rounds > OVERDUE_INTERVALS && report->step_tokens > 0 &&
+           (double)tokens > OVERDUE_INTERVALS * sy_steady_interval(count->claims->links) * (double)report->step_tokens;
 }
 
-void sy_work_idle(struct sy_work *work, uint32_t m, bool is_idle, uint64_t tokens)
+static uint64_t pending_of(const struct sy_count *count, uint32_t local, uint32_t m)
 {
-    work->members[m].undone_tokens += tokens;
-    work->members[m].idle_tokens = is_idle ? work->members[m].idle_tokens + tokens : 0;
-}
-
-void sy_work_offline(struct sy_work *work, uint32_t m, uint64_t tokens)
-{
-    work->members[m].offline_tokens += tokens;
-}
-
-void sy_work_reported(struct sy_work *work, uint32_t m, uint64_t tokens, const struct dl_wire_fragment *fragments,
-                      uint32_t count)
-{
-    for (uint32_t k = 0; k < count; k++) {
-        uint32_t i = sy_fragment_local(work->shard, fragments[k].fragment);
-        if (i != UINT32_MAX) {
-            work->members[m].fragments[i].retired = minus(tokens, fragments[k].tokens);
-        }
-    }
-}
-
-/* A push that is old enough to be damped counts by the factor that it was scaled with. A rollback derives the same sum
- * from the tape (syncer/store/rollback.c). */
-uint64_t sy_work_reaching_model(const struct sy_participant *who, uint64_t current_version)
-{
-    bool is_old = (double)(current_version - who->facts.base_version) >= SY_SLOWEST_INTERVALS;
-    return minus(who->facts.tokens, is_old ? (uint64_t)((double)who->facts.tokens * who->trimmed) : 0);
-}
-
-void sy_work_merged(struct sy_work *work, uint32_t local, const struct sy_participant *who)
-{
-    struct sy_member_work *member = &work->members[who->member];
-    work->tokens_merged += who->merged_tokens;
-    member->pushes_merged++;
-    member->fragments[local].merged += who->merged_tokens;
-    member->fragments[local].last_merged = who->facts.tokens;
-}
-
-static uint64_t tokens_left_behind(const struct sy_work *work, uint32_t m)
-{
-    const struct sy_rounds *rounds = work->exchange->rounds;
-    uint64_t sum = 0;
-    for (uint32_t i = 0; i < work->shard->fragment_count && rounds->pushes_held[m] > 0; i++) {
-        sum += sy_answer_has_push(&rounds->at[i].answers[m]) ? rounds->at[i].answers[m].push.facts.tokens : 0;
-    }
-    return sum;
-}
-
-bool sy_work_is_overdue(const struct sy_work *work, uint32_t local, uint32_t m)
-{
-    const struct sy_report *report = &work->claims->reports->members[m];
-    uint64_t rounds = minus(work->shard->fragments[local].version, report->copies[local].version);
-    uint64_t tokens = minus(report->tokens, work->members[m].fragments[local].retired);
-    return (double)rounds > OVERDUE && report->step_tokens > 0 &&
-           (double)tokens > OVERDUE * sy_steady_interval(work->claims->links) * (double)report->step_tokens;
-}
-
-static bool may_deliver(const struct sy_work *work, uint32_t m)
-{
-    const struct sy_member *member = &work->claims->roster->members[m];
-    int64_t away_ns = work->shard->now_ns - DL_MAX(member->left_ns, work->shard->started_ns);
-    return member->connected ||
-           (sy_roster_may_return(work->claims->roster, m) && away_ns < sy_links_outage_ns(work->claims->links, m));
-}
-
-/* Tokens that a later round may still merge, summed over the fragments. While merging has stopped, none is in sight. */
-static uint64_t pending_tokens(const struct sy_work *work, uint32_t m)
-{
-    if (work->shard->phase == SY_ENDED || work->stall->is_reported) {
+    const struct sy_member *member = &count->claims->roster->members[m];
+    const struct sy_report *report = &count->claims->reports->members[m];
+    const struct sy_answer *answer = &count->exchange->rounds->at[local].answers[m];
+    if (member->role != DL_ROLE_LEARNER || count->shard->phase == SY_ENDED || sy_is_idle(count->idleness, m)) {
         return 0;
     }
-    if (!may_deliver(work, m)) {
-        return tokens_left_behind(work, m);
+    if (!member->connected) {
+        return sy_answer_has_push(answer) ? answer->push.facts.tokens : 0;
     }
-    uint64_t sum = 0;
-    for (uint32_t i = 0; i < work->shard->fragment_count; i++) {
-        const struct sy_fragment_work *fragment = &work->members[m].fragments[i];
-        bool is_applied =
-            work->claims->reports->members[m].copies[i].version >= sy_cycle_of(work->exchange, i, m)->merged_into;
-        if (!sy_work_is_overdue(work, i, m)) {
-            sum += minus(work->claims->members[m].tokens, fragment->retired + (is_applied ? 0 : fragment->last_merged));
+    /* Work on a version from before this process may have been merged already. The next update settles that. */
+    bool may_be_merged = report->copies[local].version < count->shard->fragments[local].floor;
+    if (may_be_merged || sy_count_is_overdue(count, local, m)) {
+        return 0;
+    }
+    return sy_minus(DL_MIN(report->tokens, count->claims->members[m].tokens),
+                    count->members[m].fragments[local].settled);
+}
+
+static void recount(struct sy_count *count)
+{
+    uint64_t lowest = count->claims->tokens;
+    for (uint32_t i = 0; i < count->shard->fragment_count; i++) {
+        lowest = DL_MIN(lowest, count->merged[i] + count->pending[i]);
+    }
+    bool is_succeeding = count->shard->finishing && count->shard->stop_result == DL_STOP_SUCCEEDED;
+    count->floor = is_succeeding ? DL_MAX(count->floor, count->own) : count->floor;
+    count->own = DL_MAX(lowest, count->floor);
+}
+
+static void update_pending(struct sy_count *count, uint32_t m)
+{
+    struct sy_member_work *member = &count->members[m];
+    member->has_pending = false;
+    for (uint32_t i = 0; i < count->shard->fragment_count; i++) {
+        uint64_t pending = pending_of(count, i, m);
+        count->pending[i] += pending - member->fragments[i].pending;
+        member->fragments[i].pending = pending;
+        member->has_pending |= pending > 0;
+    }
+}
+
+void sy_count_update(struct sy_count *count, uint32_t m)
+{
+    update_pending(count, m);
+    recount(count);
+}
+
+void sy_count_update_all(struct sy_count *count)
+{
+    for (uint32_t m = 0; m < count->claims->roster->end; m++) {
+        update_pending(count, m);
+    }
+    recount(count);
+}
+
+void sy_count_update_absent(struct sy_count *count)
+{
+    for (uint32_t m = 0; m < count->claims->roster->end; m++) {
+        if (count->members[m].has_pending && !count->claims->roster->members[m].connected) {
+            sy_count_update(count, m);
         }
     }
-    return sum;
 }
 
-/* A rejected learner's tokens do not count for the job (claims.h), but they are lost all the same. */
-static uint64_t rejected_tokens(const struct sy_claims *claims, uint32_t m)
-{
-    const struct sy_member *member = &claims->roster->members[m];
-    return member->used && member->role == DL_ROLE_LEARNER && sy_is_rejected(claims->roster, member)
-               ? minus(claims->reports->members[m].tokens, claims->members[m].tokens)
-               : 0;
-}
+/* --- the start and the end --- */
 
-void sy_work_of_member(const struct sy_work *work, uint32_t m, struct sy_member_view *view)
+/* A job that is extended after its success goes on from the count that it ended with. */
+void sy_count_end(struct sy_count *count, bool has_succeeded)
 {
-    const struct sy_claims *claims = work->claims;
-    uint32_t count = work->shard->fragment_count;
-    uint64_t tokens = claims->members[m].tokens, merged = 0;
-    assert(count > 0);
-    for (uint32_t i = 0; i < count; i++) {
-        merged += work->members[m].fragments[i].merged;
+    for (uint32_t i = 0; i < count->shard->fragment_count && has_succeeded; i++) {
+        count->merged[i] = DL_MAX(count->merged[i], count->own);
     }
-    view->pushes_merged = work->members[m].pushes_merged;
-    view->tokens_merged = DL_MIN(merged / count, tokens);
-    view->tokens_lost = minus(tokens, work->members[m].undone_tokens + (merged + pending_tokens(work, m)) / count);
-    view->tokens_lost += rejected_tokens(claims, m);
+    count->floor = has_succeeded ? count->own : 0;
+    sy_count_update_all(count);
 }
 
-uint64_t sy_work_lost(const struct sy_work *work)
+void sy_count_restore(struct sy_count *count, const struct sy_core_totals *totals)
 {
-    uint64_t kept = work->tokens_merged, rejected = 0;
-    for (uint32_t m = 0; m < work->claims->roster->end; m++) {
-        kept += pending_tokens(work, m);
-        rejected += rejected_tokens(work->claims, m);
+    uint64_t budget = count->shard->spec->training.token_budget;
+    for (uint32_t i = 0; i < count->shard->fragment_count; i++) {
+        count->merged[i] = totals->has_fragment_tokens ? totals->fragment_tokens[i] : totals->tokens;
     }
-    return minus(minus(work->claims->tokens, work->unrecorded_tokens), kept / work->shard->fragment_count) + rejected;
+    count->tokens_merged = totals->tokens_merged;
+    count->floor = budget > 0 && sy_minus(totals->tokens, count->others->surplus) >= budget ? totals->tokens : 0;
+    recount(count);
+}
+
+void sy_count_deduct(struct sy_count *count, uint32_t local, uint64_t tokens)
+{
+    count->merged[local] = sy_minus(count->merged[local], tokens);
+    count->floor = 0;
+    recount(count);
+}
+
+/* The learners' shares are not stored. After a restart each one's is taken to be the job's. */
+void sy_count_restore_member(struct sy_count *count, uint32_t m, uint64_t pushes_merged)
+{
+    uint32_t fragments = count->shard->fragment_count;
+    double all = (double)count->claims->tokens;
+    double share = all > 0 ? fmin((double)count->tokens_merged / fragments / all, 1) : 0;
+    uint64_t merged = (uint64_t)(share * (double)count->claims->members[m].tokens);
+    count->members[m].pushes_merged = pushes_merged;
+    for (uint32_t i = 0; i < fragments; i++) {
+        count->members[m].fragments[i] = (struct sy_fragment_work){.merged = merged, .settled = merged};
+    }
+}
+
+/* --- what learners report --- */
+
+void sy_count_assign(struct sy_count *count, uint32_t m, uint64_t undone_tokens)
+{
+    struct sy_fragment_work *fragments = count->members[m].fragments;
+    for (uint32_t i = 0; i < count->shard->fragment_count; i++) {
+        count->pending[i] -= fragments[i].pending;
+        fragments[i] = (struct sy_fragment_work){.settled = undone_tokens};
+    }
+    count->members[m] = (struct sy_member_work){.undone_tokens = undone_tokens, .fragments = fragments};
+}
+
+void sy_count_unrecorded(struct sy_count *count, uint32_t m, uint64_t tokens)
+{
+    count->members[m].undone_tokens += tokens;
+    count->unrecorded_tokens += tokens;
+}
+
+void sy_count_idle(struct sy_count *count, uint32_t m, bool is_idle, uint64_t tokens)
+{
+    count->members[m].undone_tokens += tokens;
+    count->members[m].idle_tokens = is_idle ? count->members[m].idle_tokens + tokens : 0;
+}
+
+void sy_count_offline(struct sy_count *count, uint32_t m, uint64_t tokens)
+{
+    count->members[m].offline_tokens += tokens;
+}
+
+/* A learner holds a merged push until its update comes, so its report must not take the settled tokens back. */
+static void settle(struct sy_count *count, uint32_t local, uint32_t m, uint64_t tokens)
+{
+    const struct sy_cycle *cycle = sy_cycle_of(count->exchange, local, m);
+    uint64_t *settled = &count->members[m].fragments[local].settled;
+    *settled = cycle->merged_into > 0 || cycle->must_reset ? DL_MAX(*settled, tokens) : tokens;
+}
+
+void sy_count_hello(struct sy_count *count, uint32_t m, const struct dl_wire_hello *hello)
+{
+    uint64_t known = DL_MAX(count->claims->reports->members[m].tokens, count->claims->members[m].tokens);
+    for (const struct dl_wire_fragment *one = hello->fragments; one < hello->fragments + hello->fragment_count; one++) {
+        uint32_t local = sy_fragment_local(count->shard, one->fragment);
+        if (local == UINT32_MAX) {
+            continue;
+        }
+        settle(count, local, m, sy_minus(hello->tokens, one->tokens));
+        /* A takeover continues from the learners' weights, which hold what the lost syncer merged after its record. */
+        if (count->shard->first_version != 0) {
+            count->merged[local] += sy_minus(sy_minus(hello->tokens, known), one->tokens);
+        }
+    }
+}
+
+/* A job that lets updates overwrite has chosen to give up the steps that overlap with a round, so those count. The
+ * work of a learner that takes no part in rounds does not, and neither does that of a stall. */
+static bool is_overlap(const struct sy_count *count, uint32_t local, uint32_t m, uint64_t overwritten_tokens)
+{
+    const struct sy_member *member = &count->claims->roster->members[m];
+    const struct sy_cycle *cycle = sy_cycle_of(count->exchange, local, m);
+    uint64_t missed = sy_minus(count->shard->fragments[local].version, DL_MAX(cycle->merged_into, cycle->floor));
+    return !sy_is_adaptive(member) && !sy_is_rejected(count->claims->roster, member) &&
+           !sy_is_idle(count->idleness, m) && (double)missed <= OVERDUE_INTERVALS &&
+           overwritten_tokens <= sy_count_tolerance(count);
+}
+
+void sy_count_meta(struct sy_count *count, uint32_t m, const struct dl_wire_meta *meta)
+{
+    for (const struct dl_wire_fragment *one = meta->fragments; one < meta->fragments + meta->fragment_count; one++) {
+        uint32_t local = sy_fragment_local(count->shard, one->fragment);
+        if (local == UINT32_MAX) {
+            continue;
+        }
+        uint64_t settled = sy_minus(meta->tokens, one->tokens);
+        uint64_t overwritten = sy_minus(settled, count->members[m].fragments[local].settled);
+        count->merged[local] += overwritten > 0 && is_overlap(count, local, m, overwritten) ? overwritten : 0;
+        settle(count, local, m, settled);
+    }
+}
+
+void sy_count_merged(struct sy_count *count, uint32_t local, const struct sy_participant *who)
+{
+    struct sy_member_work *member = &count->members[who->member];
+    count->tokens_merged += who->merged_tokens;
+    member->pushes_merged++;
+    member->fragments[local].merged += who->merged_tokens;
+    count->merged[local] += who->counted_tokens;
+    member->fragments[local].settled += who->is_overwritten ? 0 : who->facts.tokens;
 }

@@ -1,4 +1,4 @@
-/* The last rounds and STOP (finish.h).
+/* Decides when a job ends and with what result, and runs its last rounds (finish.h).
  *
  * A round that is under way becomes the fragment's last; an idle fragment gets one more as soon as its quorum has
  * something to give. At three quarters of finishSeconds what is not there is given up, at finishSeconds it ends
@@ -22,12 +22,12 @@
 #define FINAL_PUSHES_MAX 3 /* A learner that pushes a fragment more often at the end only repeats itself. */
 #define FIRST_EVALUATOR_SECONDS 2.0
 /* In units of sync.finishSeconds. Learners have backed off, and may have cached that the syncer's name is unknown. */
-#define FIRST_HOLDER_PATIENCE 4
+#define RETURN_PATIENCE 4
 
 static void end(struct sy_core *core)
 {
     bool has_stalled = sy_stall_spoils_result(&core->stall, core->rounds.merged);
-    if (core->shard.stop_result == DL_STOP_SUCCEEDED && sy_losses_spoil_result(&core->losses)) {
+    if ((core->shard.stop_result == DL_STOP_SUCCEEDED || has_stalled) && sy_losses_spoil_result(&core->losses)) {
         sy_losses_failure_text(&core->losses, core->shard.stop_text, sizeof core->shard.stop_text);
         core->shard.stop_result = DL_STOP_FAILED;
     } else if (has_stalled) {
@@ -43,6 +43,7 @@ static void end(struct sy_core *core)
     }
     sy_seed_left(core, core->seed.member);
     sy_enter_phase(core, SY_ENDED);
+    sy_count_end(&core->count, core->shard.stop_result == DL_STOP_SUCCEEDED);
     for (uint32_t m = 0; m < core->roster.end; m++) {
         if (core->roster.members[m].connected) {
             sy_updates_finish(&core->exchange, m);
@@ -102,6 +103,7 @@ void sy_finish_begin(struct sy_core *core, enum dl_stop_result result, const cha
     if (result == DL_STOP_SUCCEEDED) {
         sy_cross_check_conclude(&core->guard.cross_check);
     }
+    sy_stall_set_target(&core->stall, sy_count_job(&core->count));
     core->finish.begun_ns = core->shard.now_ns;
     set_deadlines(core);
     /* Adaptive learners have kept the steps since their snapshots for an open round, so another round follows it. */
@@ -126,7 +128,22 @@ void sy_finish_check_model(struct sy_core *core)
         !core->losses.is_good_outdated) {
         sy_losses_failure_text(&core->losses, text, sizeof text);
         sy_finish_begin(core, DL_STOP_FAILED, text);
+    } else if (!core->shard.finishing && !core->shard.draining && sy_stall_is_hopeless(&core->stall)) {
+        sy_stall_text(&core->stall, text, sizeof text);
+        sy_finish_begin(core, DL_STOP_FAILED, text);
     }
+}
+
+/* Whether every fragment of every shard holds the budget's work, or gets the rest of it in the last rounds. */
+static bool is_budget_reached(const struct sy_core *core)
+{
+    uint64_t budget = core->shard.spec->training.token_budget;
+    if (budget == 0 || sy_count_job(&core->count) < budget) {
+        return false;
+    }
+    bool was_reached_at_start = core->count.floor > 0;
+    return was_reached_at_start || (!core->others.is_awaited && !sy_outage_leaves_count_open(core) &&
+                                    !sy_passes_delay_end(&core->leases.passes));
 }
 
 void sy_finish_check_budget(struct sy_core *core)
@@ -136,8 +153,8 @@ void sy_finish_check_budget(struct sy_core *core)
     if (core->shard.finishing || core->shard.phase == SY_ENDED) {
         return;
     }
-    uint64_t tokens = core->claims.tokens;
-    if (training->token_budget > 0 && tokens >= training->token_budget && !sy_passes_delay_end(&core->leases.passes)) {
+    uint64_t tokens = sy_count_job(&core->count);
+    if (is_budget_reached(core)) {
         snprintf(text, sizeof text, "token budget reached: %llu of %llu", (unsigned long long)tokens,
                  (unsigned long long)training->token_budget);
         sy_finish_begin(core, DL_STOP_SUCCEEDED, text);
@@ -166,7 +183,7 @@ void sy_finish_progress(struct sy_core *core, uint32_t local, uint32_t m)
     if (core->shard.phase != SY_FINISHING || !sy_rules_of(&core->exchange, m)->keeps_work) {
         return;
     }
-    if (core->finish.work == SY_WORK_AWAITS_FIRST) { /* A replacement's download must not shorten that wait. */
+    if (core->finish.survivors == SY_WAIT_RUNNING) { /* A replacement's download must not shorten that wait. */
         return;
     }
     bool repeats = core->conduct[m].final_pushes[local] > FINAL_PUSHES_MAX && !core->shard.fragments[local].is_final;
@@ -192,27 +209,20 @@ static void hurry(struct sy_core *core, uint32_t local)
 }
 
 /* The last rounds get their whole time after this wait, or they would be given up with the work in reach. */
-static bool awaits_work(struct sy_core *core)
+static bool awaits_survivors(struct sy_core *core)
 {
     struct sy_finish *finish = &core->finish;
-    /* The tokens that replacements train meanwhile must not end the wait for the first holder. */
-    bool lacks_first = finish->work == SY_WORK_AWAITS_FIRST && sy_roster_learner_may_return(&core->roster) &&
-                       !sy_outage_has_holder(core);
-    bool lacks_work = lacks_first || (finish->work != SY_WORK_AWAITED && sy_stall_awaits_work(&core->stall));
-    if (lacks_work && finish->work == SY_WORK_UNASKED) {
-        finish->work = SY_WORK_AWAITS_FIRST;
+    bool lacks_work = finish->survivors != SY_WAIT_OVER && sy_outage_awaits_survivors(core);
+    if (lacks_work && finish->survivors == SY_WAIT_NOT_BEGUN) {
+        finish->survivors = SY_WAIT_RUNNING;
         finish->soft_ns = finish->hard_ns =
-            core->shard.now_ns + sy_ns(FIRST_HOLDER_PATIENCE * core->shard.spec->sync.finish_seconds);
-    }
-    if (lacks_work && finish->work == SY_WORK_AWAITS_FIRST && sy_outage_has_holder(core)) {
-        finish->work = SY_WORK_AWAITS_OTHERS;
-        set_deadlines(core);
+            core->shard.now_ns + sy_ns(RETURN_PATIENCE * core->shard.spec->sync.finish_seconds);
     }
     if (lacks_work && core->shard.now_ns < finish->soft_ns) {
         return true;
     }
-    if (finish->work == SY_WORK_AWAITS_FIRST || finish->work == SY_WORK_AWAITS_OTHERS) {
-        finish->work = SY_WORK_AWAITED;
+    if (finish->survivors == SY_WAIT_RUNNING) {
+        finish->survivors = SY_WAIT_OVER;
         finish->begun_ns = core->shard.now_ns;
         set_deadlines(core);
     }
@@ -221,8 +231,7 @@ static bool awaits_work(struct sy_core *core)
 
 void sy_finish_run(struct sy_core *core)
 {
-    core->claims.tokens = sy_stall_accept_survivor(&core->stall);
-    if (awaits_work(core)) {
+    if (awaits_survivors(core)) {
         return;
     }
     bool soft = core->shard.now_ns >= core->finish.soft_ns, hard = core->shard.now_ns >= core->finish.hard_ns;
@@ -262,7 +271,7 @@ static bool awaits_evaluator(const struct sy_core *core, int64_t now_ns)
     if (core->roster.had_evaluator) {
         return false;
     }
-    int64_t patience_ns = sy_ns(FIRST_HOLDER_PATIENCE * core->shard.spec->sync.finish_seconds);
+    int64_t patience_ns = sy_ns(RETURN_PATIENCE * core->shard.spec->sync.finish_seconds);
     bool may_return =
         core->losses.evaluated && has_skipped_return(core) && now_ns - core->shard.started_ns < patience_ns;
     return may_return || now_ns - core->finish.ended_ns < sy_ns(FIRST_EVALUATOR_SECONDS);

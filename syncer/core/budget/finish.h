@@ -1,4 +1,6 @@
-/* The end of a job: every fragment is merged once more, and then everybody gets STOP. */
+/* The end of a job. It begins when the count (count.h) reaches the budget on every shard, or on request. Every fragment
+ * is merged once more, and then everybody gets STOP. The job fails instead if the model is ruined (loss/losses.h), or
+ * if its work does not get merged (stall.h). */
 #ifndef DL_SYNCER_CORE_FINISH_H
 #define DL_SYNCER_CORE_FINISH_H
 

@@ -60,7 +60,7 @@ static double affordable(const struct sy_passes *passes)
 {
     double budget = (double)passes->claims->shard->spec->training.token_budget;
     return budget > 0 && passes->tokens > 0
-               ? (budget - (double)passes->claims->tokens) * passes->positions / passes->tokens
+               ? (budget - (double)sy_count_job(passes->count)) * passes->positions / passes->tokens
                : INFINITY;
 }
 

@@ -13,12 +13,13 @@
 #ifndef DL_SYNCER_CORE_PASSES_H
 #define DL_SYNCER_CORE_PASSES_H
 
-#include "syncer/core/trust/claims.h"
+#include "syncer/core/budget/count.h"
 
 #define SY_NO_LIMIT UINT64_MAX
 
 struct sy_passes {
     const struct sy_claims *claims;
+    const struct sy_count *count;
     const struct sy_ledger *ledger;
     uint64_t length;            /* Positions in one pass, as learners report it; 0: unknown. */
     uint64_t part_used;         /* In a stream of parts: the most positions that one has turned out to use. */

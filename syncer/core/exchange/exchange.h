@@ -54,8 +54,6 @@ struct sy_exchange_rules {
 
     /* Completes a pull that already has its round, version and limits. */
     void (*pull)(struct sy_exchange *exchange, uint32_t local, struct sy_queued *pull);
-    /* Adjusts a participant's weight and clipping for the age of its push. */
-    void (*discount)(const struct sy_exchange *exchange, uint32_t local, struct sy_participant *who);
     /* See sy_core_plan_update. */
     bool (*plan_update)(struct sy_exchange *exchange, uint32_t m, uint64_t mirrored, struct dl_wire_update *update);
 };

@@ -1,7 +1,6 @@
 /* The rules of the adaptive exchange (exchange.h, cycle.h). */
 #include "common/mem.h"
 #include "syncer/core/exchange/exchange.h"
-#include "syncer/merge/merge.h"
 
 static const struct sy_link_plan *plan_of(const struct sy_exchange *exchange, uint32_t m)
 {
@@ -99,21 +98,6 @@ static void pull(struct sy_exchange *exchange, uint32_t local, struct sy_queued 
     }
 }
 
-/* A push that spans n rounds is already longer than the others, so it gets the weight of one round's tokens. A very old
- * one describes a model that the others have left behind, and is scaled down. docs/algorithm.md has the formulas. */
-static void discount(const struct sy_exchange *exchange, uint32_t local, struct sy_participant *who)
-{
-    const struct dl_sync_spec *sync = &exchange->shard->spec->sync;
-    uint64_t staleness = exchange->shard->fragments[local].version - who->facts.base_version;
-    double interval = exchange->links->tuning.interval;
-    double span = fmax(fmin((double)staleness + 1, who->facts.steps / interval), 1);
-    if (sync->merge.weighting == DL_WEIGHT_TOKENS) {
-        who->weight = fmin(who->weight, sy_merge_weight(sync, who->facts.steps, who->facts.tokens, staleness) / span);
-    }
-    who->trimmed =
-        fmax(who->trimmed, 1 - SY_SLOWEST_INTERVALS * sy_steady_interval(exchange->links) / (span * interval));
-}
-
 static bool plan_update(struct sy_exchange *exchange, uint32_t m, uint64_t mirrored, struct dl_wire_update *update)
 {
     const struct sy_shard *shard = exchange->shard;
@@ -168,6 +152,5 @@ const struct sy_exchange_rules sy_adaptive_exchange = {
     .may_send_early = may_send_early,
     .is_up_to_date = is_up_to_date,
     .pull = pull,
-    .discount = discount,
     .plan_update = plan_update,
 };

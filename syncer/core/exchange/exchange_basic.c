@@ -95,11 +95,6 @@ static void pull(struct sy_exchange *exchange, uint32_t local, struct sy_queued 
     }
 }
 
-static void discount(const struct sy_exchange *exchange, uint32_t local, struct sy_participant *who)
-{
-    (void)exchange, (void)local, (void)who; /* A basic push never spans more than one round. */
-}
-
 static bool plan_update(struct sy_exchange *exchange, uint32_t m, uint64_t mirrored, struct dl_wire_update *update)
 {
     (void)exchange, (void)m, (void)mirrored, (void)update; /* The version is sent whole, as it is described. */
@@ -118,6 +113,5 @@ const struct sy_exchange_rules sy_basic_exchange = {
     .may_send_early = always,
     .is_up_to_date = is_up_to_date,
     .pull = pull,
-    .discount = discount,
     .plan_update = plan_update,
 };

@@ -77,7 +77,7 @@ void sy_blame_run(struct sy_core *core)
         forget(core);
     } else {
         check->is_model_ruined = sy_divergence_is_ruined(&core->losses.divergence);
-        sy_cross_check_on_sync(check, shares, core->claims.tokens);
+        sy_cross_check_on_sync(check, shares, sy_count_held(&core->count));
     }
     log_changes(core, had_limits, had_blame);
 }

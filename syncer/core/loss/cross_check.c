@@ -4,18 +4,15 @@
 #include <math.h>
 #include <stdlib.h>
 
+#include "common/loss_levels.h"
 #include "common/mem.h"
-#include "syncer/core/loss/divergence.h"
 
 #define MEAN_SYNCS 4.0
 #define LEVEL_SYNCS 16.0f
 #define VARIANCE_STEPS 128u
 #define VARIANCE_SYNCS 32
-#define SETTLE_SYNCS 6  /* Before that, a loss falls quickly and its noise is unknown. */
-#define NOISE_MIN 0.005 /* A share of the loss. */
-#define NEAR_SHARE 0.02
-#define WORSE_SHARE 0.2
-#define WORSE_MIN 0.1    /* Near a loss of zero, a ratio says little. */
+#define SETTLE_SYNCS 6   /* Before that, a loss falls quickly and its noise is unknown. */
+#define NOISE_MIN 0.005  /* A share of the loss. */
 #define LAG_DEVIATIONS 4 /* A mean further above the last loss lags behind a fall. */
 #define ALIKE_SHARE 0.1
 #define JUMP_STEPS 6      /* Fewer losses in a row are a spike. */
@@ -61,7 +58,7 @@ static bool is_settled(const struct sy_learner_loss *who)
 
 static int side_of(double loss, double than)
 {
-    return sy_loss_is_far_above(loss, than) ? 1 : sy_loss_is_far_above(than, loss) ? -1 : 0;
+    return dl_loss_is_bad(loss, than) ? 1 : dl_loss_is_bad(than, loss) ? -1 : 0;
 }
 
 static void follow_run(struct sy_learner_loss *who, double loss)
@@ -121,11 +118,6 @@ void sy_cross_check_on_surge(struct sy_cross_check *check, uint32_t learner)
     }
 }
 
-static bool is_near(double loss, double than)
-{
-    return loss <= than + NEAR_SHARE * fabs(than);
-}
-
 static double reference_of(const struct sy_cross_check *check, const struct sy_learner_loss *who)
 {
     return (double)(check->has_heavy_suspects ? who->before : who->best);
@@ -134,7 +126,7 @@ static double reference_of(const struct sy_cross_check *check, const struct sy_l
 static void weigh_excess(const struct sy_cross_check *check, struct sy_learner_loss *who, double loss, double noise)
 {
     double from = reference_of(check, who);
-    double most = check->has_heavy_suspects ? (1 + NEAR_SHARE) * from : (1 + WORSE_SHARE) * from + WORSE_MIN;
+    double most = from + dl_loss_margin(from, check->has_heavy_suspects ? DL_LOSS_UNCHANGED : DL_LOSS_RECOVERED);
     bool is_witness = is_settled(who) && who->suspect_syncs == 0 && (check->has_heavy_suspects || who->was_alike);
     double more = fmin(fmax((loss - most) / noise - EXCESS_ALLOWANCE, -EXCESS_STEP), EXCESS_STEP);
     who->excess = is_witness ? (float)fmin(fmax((double)who->excess + more, 0), EXCESS_WORSE + EXCESS_STEP) : 0;
@@ -189,7 +181,8 @@ static void end_sync(const struct sy_cross_check *check, struct sy_learner_loss 
         bool is_unsteady = who->jump != 0 && who->risen_syncs > 0; /* It may pass the others' loss by chance. */
         who->was_alike = !is_unsteady && is_alike(who, heaviest, noise);
     }
-    who->risen_syncs = !is_near(who->mean, who->best) ? RISEN_SYNCS : (uint8_t)DL_MAX(who->risen_syncs - 1, 0);
+    who->risen_syncs =
+        !dl_loss_is(who->mean, DL_LOSS_UNCHANGED, who->best) ? RISEN_SYNCS : (uint8_t)DL_MAX(who->risen_syncs - 1, 0);
 }
 
 /* --- suspects ----------------------------------------------------------------------------------------------------- */
@@ -216,14 +209,15 @@ static struct census census_of(struct sy_cross_check *check, const double *share
         }
         if (who->suspect_syncs > 0) {
             all.suspects++;
-            all.suspects_back += who->jump < 0 ? side_of(who->mean, who->level) >= 0 : is_near(who->mean, who->level);
+            all.suspects_back += who->jump < 0 ? side_of(who->mean, who->level) >= 0
+                                               : dl_loss_is(who->mean, DL_LOSS_UNCHANGED, who->level);
             all.suspects_share += shares[who - check->learners];
         }
         if (!sy_cross_check_suspects(check, (uint32_t)(who - check->learners))) {
             double from = reference_of(check, who);
             bool is_worse = (double)who->excess >= worse_excess;
             all.witnesses++;
-            all.back += who->excess == 0 && is_near(who->mean, from);
+            all.back += who->excess == 0 && dl_loss_is(who->mean, DL_LOSS_UNCHANGED, from);
             all.worse += is_worse;
             all.from += is_worse ? (from - all.from) / all.worse : 0;
             all.to += is_worse ? ((double)who->recent.sync_loss - all.to) / all.worse : 0;
@@ -290,7 +284,7 @@ static bool stays_witness(const struct sy_cross_check *check, float jump)
         }
     }
     if (jump > 0) { /* The losses of a model that is ruined already jump by themselves. */
-        return check->doubt_syncs > 0 && !check->has_heavy_suspects && sy_loss_is_far_above(check->to, check->from);
+        return check->doubt_syncs > 0 && !check->has_heavy_suspects && dl_loss_is_bad(check->to, check->from);
     }
     return check->doubt_syncs > 0 || sy_cross_check_blames(check); /* The limits repair the model. */
 }
@@ -334,7 +328,7 @@ static bool is_below_a_witness(struct sy_cross_check *check, const struct sy_lea
         bool is_steady = who->suspect_syncs == 0 && who->recent.jump == 0 && who->recent.run == 0 &&
                          !sy_learner_loss_has_strayed(who);
         double loss = (double)fminf(who->mean, who->recent.sync_loss);
-        is_below = is_below || (trains(check, who, shares) && is_steady && sy_loss_is_far_above(loss, fallen->mean));
+        is_below = is_below || (trains(check, who, shares) && is_steady && dl_loss_is_bad(loss, fallen->mean));
     }
     return is_below;
 }
@@ -582,7 +576,7 @@ double sy_cross_check_fallen_from(const struct sy_cross_check *check, uint32_t l
     for (uint32_t id = 0; id < check->ids && has_fallen(who); id++) { /* The others may have converged too by now. */
         const struct sy_learner_loss *other = &check->learners[id];
         if (other->syncs > 0 && !other->recent.was_away && other->suspect_syncs == 0 &&
-            other->recent.sync_loss > FALLEN_FACTOR * who->recent.sync_loss + WORSE_MIN) {
+            other->recent.sync_loss > FALLEN_FACTOR * who->recent.sync_loss + DL_LOSS_NOISE) {
             return (double)who->level;
         }
     }

@@ -3,39 +3,20 @@
 
 #include <math.h>
 
-#define FAR_SHARE 0.5
-#define NEAR_SHARE 0.1
-#define LOSS_NOISE 0.1      /* Near a loss of zero, a ratio says little. */
 #define AVERAGE_MERGES 16.0 /* The training loss varies from step to step. */
 #define AVERAGE_SYNCS_MAX 8.0
 #define SETTLE_SYNCS 4.0   /* Before that, the average is too noisy for a reference. */
 #define RESTRAIN_SYNCS 4.0 /* From the full step to the plain one. */
 #define ACCEPT_SYNCS 32.0  /* A rise that lasts so long is accepted, and the full step takes as long to return. */
 #define GROWTH_MAX 3.0
-#define RECOVERED_SHARE 0.2
 #define COLLAPSE_SYNCS 8.0 /* The restraint has then had time to act. */
 #define TRIAL_SYNCS 16.0
 #define HOPEFUL_SHARE 0.02 /* A diverged model that steadily improves so much in half a trial gets another. */
 
-bool sy_loss_is_far_above(double loss, double than)
-{
-    return !(loss <= than + FAR_SHARE * fabs(than) + LOSS_NOISE);
-}
-
-bool sy_loss_has_recovered(double loss, double than)
-{
-    return loss <= than + RECOVERED_SHARE * fabs(than) + LOSS_NOISE;
-}
-
-bool sy_loss_is_near(double loss, double than)
-{
-    return loss <= than + NEAR_SHARE * fabs(than) + LOSS_NOISE;
-}
-
 /* The average lags, so the newest loss must be good, too. */
 static bool is_near(const struct sy_divergence *state, const struct sy_divergence_merge *merge, double than)
 {
-    return sy_loss_is_near(fmax(state->loss, merge->loss), than);
+    return dl_loss_is(fmax(state->loss, merge->loss), DL_LOSS_NEAR, than);
 }
 
 bool sy_divergence_has_collapsed(const struct sy_divergence *state)
@@ -45,7 +26,7 @@ bool sy_divergence_has_collapsed(const struct sy_divergence *state)
 
 bool sy_divergence_is_ruined(const struct sy_divergence *state)
 {
-    return sy_divergence_has_collapsed(state) && sy_loss_is_far_above(state->usual, state->first_loss);
+    return sy_divergence_has_collapsed(state) && dl_loss_is_bad(state->usual, state->first_loss);
 }
 
 /* Learners repair some of the damage between two merges, so the loss of a diverged model can dip below the first. */
@@ -69,7 +50,7 @@ uint64_t sy_divergence_good_tokens(const struct sy_divergence *state)
 /* A rise that was accepted since the last evaluation was not intended after all. */
 void sy_divergence_on_worse_validation(struct sy_divergence *state, uint64_t sound_tokens)
 {
-    if (sy_loss_is_far_above(state->reference, state->best)) {
+    if (dl_loss_is_bad(state->reference, state->best)) {
         state->good_tokens = fmin(state->good_tokens, (double)sound_tokens);
     }
 }
@@ -103,7 +84,7 @@ static void follow_best(struct sy_divergence *state, const struct sy_divergence_
     /* A policy loss dips below zero, and returns as the policy improves. So it must end up well above zero. */
     double best = state->best < 0 ? fmax(state->first_loss, -state->best) : state->best;
     bool has_risen =
-        state->risen_syncs > 0 ? !sy_loss_has_recovered(state->loss, best) : sy_loss_is_far_above(state->loss, best);
+        state->risen_syncs > 0 ? !dl_loss_is(state->loss, DL_LOSS_RECOVERED, best) : dl_loss_is_bad(state->loss, best);
     state->risen_syncs = has_risen ? state->risen_syncs + step : 0;
     if (!has_risen && is_near(state, merge, state->usual)) {
         state->proven_tokens = fmax(state->proven_tokens, (double)merge->tried_tokens);
@@ -118,9 +99,9 @@ void sy_divergence_observe(struct sy_divergence *state, const struct sy_divergen
     state->loss += share * (merge->loss - state->loss);
     state->first_loss = state->syncs <= 1 ? state->loss : state->first_loss;
     /* Even the first rounds can diverge, and must then not raise the reference. */
-    bool is_settling = state->syncs <= SETTLE_SYNCS && !sy_loss_is_far_above(state->loss, state->first_loss);
+    bool is_settling = state->syncs <= SETTLE_SYNCS && !dl_loss_is_bad(state->loss, state->first_loss);
     state->reference = is_settling ? state->loss : fmin(state->reference, state->loss);
-    bool is_high = sy_loss_is_far_above(state->loss, state->reference);
+    bool is_high = dl_loss_is_bad(state->loss, state->reference);
     state->high_syncs = is_high ? state->high_syncs + step : 0;
     state->growth = is_high && state->good_norm > 0 ? fmax(state->growth, merge->norm / state->good_norm) : 0;
     state->restraint = fmin(fmax(state->restraint + step / (is_high ? RESTRAIN_SYNCS : -ACCEPT_SYNCS), 0), 1);

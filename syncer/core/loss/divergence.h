@@ -16,6 +16,8 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "common/loss_levels.h"
+
 struct sy_divergence { /* All zero at first. It is saved with the job's totals. */
     double syncs;      /* That were observed. */
     double loss;       /* A moving average of the training loss. */
@@ -60,12 +62,5 @@ uint64_t sy_divergence_good_tokens(const struct sy_divergence *state); /* The we
 /* Call after each observation. Returns true once the model has plainly diverged for long, and does not improve. */
 bool sy_divergence_is_hopeless(const struct sy_divergence *state, uint32_t fragments,
                                struct sy_divergence_trial *trial);
-
-/* Whether `loss` is above `than` by more than noise explains. Losses may be negative. */
-bool sy_loss_is_far_above(double loss, double than);
-/* Whether `loss` is at most a little above `than`. */
-bool sy_loss_is_near(double loss, double than);
-/* Whether a loss that was far above `than` has come back. */
-bool sy_loss_has_recovered(double loss, double than);
 
 #endif

@@ -16,7 +16,7 @@ static void follow_validation(struct sy_queue *queue, struct sy_trend *trend, do
     trend->best = trend->is_known && trend->best <= loss ? trend->best : loss;
     trend->is_known = true;
     bool was_worse = trend->worse > 0;
-    bool is_worse = was_worse ? !sy_loss_has_recovered(loss, trend->best) : sy_loss_is_far_above(loss, trend->best);
+    bool is_worse = was_worse ? !dl_loss_is(loss, DL_LOSS_RECOVERED, trend->best) : dl_loss_is_bad(loss, trend->best);
     trend->worse = is_worse ? trend->worse + 1 : 0;
     if (is_worse != was_worse) {
         sy_queue_note(queue, is_worse, "the model %s: validation_loss=%.4f best=%.4f",
@@ -85,7 +85,7 @@ static uint64_t tried_tokens(struct sy_losses *losses)
 {
     if (++losses->merges % losses->claims->shard->fragment_count == 0) {
         losses->sync_tokens[1] = losses->sync_tokens[0];
-        losses->sync_tokens[0] = losses->claims->tokens;
+        losses->sync_tokens[0] = sy_count_held(losses->count);
     }
     bool is_in_doubt = losses->validation.worse > 0 || losses->nans.any_has_failed ||
                        sy_cross_check_questions_model(&losses->claims->roster->guard->cross_check);
@@ -98,7 +98,7 @@ void sy_losses_merged(struct sy_losses *losses)
     struct sy_divergence *state = &losses->divergence;
     const struct sy_divergence_merge merge = {.loss = sy_typical_loss(losses->claims->reports),
                                               .norm = sqrt(sy_shard_squares(shard).weights),
-                                              .tokens = losses->claims->tokens,
+                                              .tokens = sy_count_held(losses->count),
                                               .tried_tokens = tried_tokens(losses),
                                               .fragments = shard->fragment_count,
                                               .revision = shard->spec->training.data.revision,

@@ -2,8 +2,8 @@
 #ifndef DL_SYNCER_CORE_LOSSES_H
 #define DL_SYNCER_CORE_LOSSES_H
 
+#include "syncer/core/budget/count.h"
 #include "syncer/core/loss/nans.h"
-#include "syncer/core/trust/claims.h"
 
 struct sy_trend {
     bool is_known;
@@ -13,6 +13,7 @@ struct sy_trend {
 
 struct sy_losses {
     const struct sy_claims *claims;
+    const struct sy_count *count;
     struct sy_trend validation;
     uint64_t merges;
     uint64_t sync_tokens[2]; /* The job's tokens when the last sync ended, and the one before. */

@@ -5,7 +5,7 @@
 
 #include "common/mem.h"
 #include "common/merged_share.h"
-#include "syncer/core/state.h"
+#include "syncer/core/report/lost_work.h"
 
 #define INTERVALS_MIN 4.0 /* The first rounds after a start cover few steps, so their share says little. */
 #define MBIT_PER_BYTE 8e-6
@@ -32,7 +32,7 @@ const char *sy_shortfall_remedy(const struct sy_core *core, uint32_t m)
         return is_for_lateness ? "sync.trust open rejects its late pushes, so give it a faster link, or check its data"
                                : "its pushes are rejected, so check its loss, data and learning rate";
     }
-    if (core->work.members[m].offline_tokens > view.tokens_lost / 2) {
+    if (core->count.members[m].offline_tokens > view.tokens_lost / 2) {
         return "it trained for too long without a connection, so check its network for outages";
     }
     if (core->links.tuning.limit == SY_LIMIT_DISK) {
@@ -60,8 +60,8 @@ static void describe_link(const struct sy_core *core, uint32_t m, const struct s
 
 static bool describe_job(const struct sy_core *core, char *text, size_t size)
 {
-    double share = dl_merged_share((double)core->work.tokens_merged / core->shard.fragment_count,
-                                   (double)sy_work_lost(&core->work));
+    double share =
+        dl_merged_share((double)core->count.tokens_merged / core->shard.fragment_count, (double)sy_lost_work(core));
     bool has_lost_learners = core->roster.leaves[SY_LEAVE_LOST] + core->roster.leaves[SY_LEAVE_PREEMPTED] +
                                  core->roster.leaves[SY_LEAVE_GOODBYE] >
                              0;
@@ -71,8 +71,8 @@ static bool describe_job(const struct sy_core *core, char *text, size_t size)
         return false;
     }
     snprintf(text, size,
-             "only %.0f %% of the job's training reached the model, because learners left with unmerged work: "
-             "lower sync.interval if they leave often",
+             "only %.0f %% of the job's training reached the model, because learners left with unmerged work. The "
+             "rest is trained again: lower sync.interval if they leave often",
              floor(100 * share));
     return true;
 }
@@ -86,7 +86,7 @@ static bool describe_overdue(const struct sy_core *core, char *text, size_t size
         bool is_expected = sy_is_training(member) && !plan->is_slow && !plan->is_too_slow;
         uint32_t count = 0;
         for (uint32_t i = 0; is_expected && i < core->shard.fragment_count; i++) {
-            count += sy_work_is_overdue(&core->work, i, m) && !sy_answer_has_push(&core->rounds.at[i].answers[m]);
+            count += sy_count_is_overdue(&core->count, i, m) && !sy_answer_has_push(&core->rounds.at[i].answers[m]);
         }
         if (count > 0) {
             snprintf(text, size,

@@ -8,8 +8,9 @@
 #include "common/merged_share.h"
 #include "syncer/core/loss/blame.h"
 #include "syncer/core/members/peers_state.h"
+#include "syncer/core/report/lost_work.h"
 #include "syncer/core/report/shortfall.h"
-#include "syncer/core/state.h"
+#include "syncer/core/rounds/outage.h"
 #include "syncer/core/trust/influence.h"
 
 #define REFUSED_TOLD 4 /* Pushes in a row, since a single refusal can happen to anybody. */
@@ -22,12 +23,6 @@ uint32_t sy_core_fragment_count(const struct sy_core *core)
 uint32_t sy_core_members(const struct sy_core *core)
 {
     return core->shard.slots;
-}
-
-/* An idle learner's tokens do not count for the job, but they show as lost while a warning says why. */
-static uint64_t wasted_tokens(const struct sy_core *core, uint32_t m)
-{
-    return core->idleness.members[m].is_named ? core->work.members[m].idle_tokens : 0;
 }
 
 bool sy_core_member(const struct sy_core *core, uint32_t m, struct sy_member_view *view)
@@ -79,8 +74,7 @@ bool sy_core_member(const struct sy_core *core, uint32_t m, struct sy_member_vie
     if (sy_is_adaptive(member) && report->step_seconds > 0 && core->links.work.step_seconds > 0) {
         view->needed_bytes_per_second = sy_tune_needed_bandwidth(&core->shard.spec->sync, &core->links.work);
     }
-    sy_work_of_member(&core->work, m, view);
-    view->tokens_lost += wasted_tokens(core, m);
+    sy_lost_work_of_member(core, m, view);
     memcpy(view->uid, member->uid, sizeof view->uid);
     for (uint32_t i = 0; i < core->shard.fragment_count && member->role == DL_ROLE_LEARNER; i++) {
         uint64_t behind =
@@ -128,16 +122,6 @@ static void share_waits(const struct sy_core *core, struct sy_core_view *view)
     view->waiting_merges = all > 0 ? merges / all : 0;
 }
 
-static const char *delayed(const struct sy_core *core)
-{
-    for (uint32_t i = 0; i < core->shard.fragment_count; i++) {
-        if (core->rounds.at[i].delayed) {
-            return core->rounds.delay_text;
-        }
-    }
-    return NULL;
-}
-
 static uint32_t stored(const struct sy_core *core)
 {
     uint32_t count = 0;
@@ -149,7 +133,7 @@ static uint32_t stored(const struct sy_core *core)
 
 static void describe(const struct sy_core *core, char *text, size_t size)
 {
-    const char *delay = delayed(core);
+    const char *delay = sy_rounds_delay(&core->rounds);
     uint32_t left = 0;
     for (uint32_t i = 0; i < core->shard.fragment_count; i++) {
         left += core->shard.fragments[i].is_final ? 0 : 1;
@@ -162,6 +146,10 @@ static void describe(const struct sy_core *core, char *text, size_t size)
         core->shard.spec->sync.trust == DL_TRUST_OPEN) {
         snprintf(text, size, "an open job begins with what learner %u brings, which has yet to join",
                  DL_OWNERS_LEARNER);
+        return;
+    }
+    if (core->others.is_awaited && !core->shard.finishing && core->roster.connected > 0) {
+        snprintf(text, size, "another shard is away or catches up, and the job does not end without it");
         return;
     }
     switch (core->shard.phase) {
@@ -205,12 +193,8 @@ static void append(char *text, size_t size, const char *more)
 
 static void describe_training(const struct sy_core *core, char *text, size_t size)
 {
-    char count[DL_WIRE_TEXT_MAX];
     if (!sy_blame_text(core, text, size)) {
         sy_losses_text(&core->losses, text, size);
-    }
-    if (sy_counts_text(&core->counts, count, sizeof count)) {
-        append(text, size, count);
     }
     for (uint32_t m = 0; m < core->roster.end; m++) {
         const struct sy_member *member = &core->roster.members[m];
@@ -279,9 +263,13 @@ void sy_core_view(const struct sy_core *core, int64_t now_ns, struct sy_core_vie
         .step = DL_MAX(core->claims.step, sy_steps_now(&core->steps)), /* Only the first survives a restart exactly. */
         .furthest_step = core->claims.step,
         .rounds_merged = core->rounds.merged,
-        .tokens = core->claims.tokens,
-        .tokens_merged = core->work.tokens_merged / core->shard.fragment_count,
-        .tokens_lost = sy_work_lost(&core->work),
+        .tokens = sy_count_job(&core->count),
+        .lead = sy_outage_lead(core),
+        .awaits_shard = core->others.is_awaited && !core->shard.finishing,
+        .tokens_held = sy_count_held(&core->count),
+        .tokens_trained = core->claims.tokens,
+        .tokens_merged = core->count.tokens_merged / core->shard.fragment_count,
+        .tokens_lost = sy_lost_work(core),
         .tuning = core->links.tuning,
         .goodput = possible_ns > 0 ? fmin((double)core->reports.busy_ns / possible_ns, 1) : 0,
         .computed_seconds = (double)core->reports.busy_ns * 1e-9,
@@ -317,7 +305,7 @@ void sy_core_view(const struct sy_core *core, int64_t now_ns, struct sy_core_vie
     memcpy(view->leaves, core->roster.leaves, sizeof view->leaves);
     describe(core, view->message, sizeof view->message);
     describe_training(core, view->model_warning, sizeof view->model_warning);
-    const char *delay = delayed(core); /* Comes first: nothing that is learnt meanwhile is safe. */
+    const char *delay = sy_rounds_delay(&core->rounds); /* Comes first: nothing that is learnt meanwhile is safe. */
     if (delay != NULL) {
         snprintf(view->warning, sizeof view->warning, "%s", delay);
     } else {

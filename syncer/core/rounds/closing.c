@@ -6,8 +6,10 @@
 #include "common/mem.h"
 #include "syncer/core/loss/blame.h"
 #include "syncer/core/rounds/grace.h"
+#include "syncer/core/rounds/outage.h"
 #include "syncer/core/trust/influence.h"
 #include "syncer/core/trust/standing.h"
+#include "syncer/core/trust/weight.h"
 
 /* In warm-up the need falls to what can still come, and after the stall bound to the plain quorum. */
 static uint32_t need_now(const struct sy_core *core, const struct sy_round *round)
@@ -78,21 +80,7 @@ static bool awaits_somebody(const struct sy_core *core, uint32_t local)
 static void add_participant(struct sy_core *core, uint32_t local, uint32_t m)
 {
     struct sy_round *round = &core->rounds.at[local];
-    const struct sy_offered_push *push = &round->answers[m].push;
-    struct sy_participant who = {
-        .member = m,
-        .learner = core->roster.members[m].learner,
-        .admission = push->admission,
-        .round = push->round,
-        .facts = push->facts,
-        .weight = push->weight,
-        .trimmed = push->trimmed,
-        .norm = push->norm,
-        .sum = push->sum,
-    };
-    sy_rules_of(&core->exchange, m)->discount(&core->exchange, local, &who);
-    who.merged_tokens =
-        sy_is_idle(&core->idleness, m) ? 0 : sy_work_reaching_model(&who, core->shard.fragments[local].version);
+    struct sy_participant who = sy_weigh_push(core, local, m, round->answers[m].push.judgement);
     uint32_t at = round->participant_count++;
     for (; at > 0 && round->participants[at - 1].learner > who.learner; at--) {
         round->participants[at] = round->participants[at - 1];
@@ -136,6 +124,8 @@ static void close_round(struct sy_core *core, uint32_t local)
     }
     sy_judge_merged(core, local);
     gather(core, local);
+    sy_outage_merged(core, local);
+    sy_stall_merged(&core->stall, local);
     sy_influence_count(core, local);
     sy_blame_run(core);
     sy_exchange_close(&core->exchange, local);
@@ -228,10 +218,11 @@ void sy_round_committed(struct sy_core *core, uint32_t local)
     fragment->is_final = round->final;
     for (uint32_t k = 0; k < round->participant_count; k++) {
         uint32_t m = round->participants[k].member;
-        sy_work_merged(&core->work, local, &round->participants[k]);
+        sy_count_merged(&core->count, local, &round->participants[k]);
         sy_cycle_step(sy_cycle_of(&core->exchange, local, m), SY_CYCLE_ON_COMMIT, fragment->version);
         sy_answer_move(rounds, local, m, SY_ANSWER_NONE);
     }
+    sy_count_update_all(&core->count);
     round->participant_count = 0;
     round->awaits_apply = true;
     rounds->merged++;

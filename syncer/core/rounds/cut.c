@@ -25,6 +25,7 @@ bool sy_cut_make(struct sy_cut *cut, uint64_t id)
         return false;
     }
     cut->id = id;
+    cut->tokens = 0;
     cut->open_count = 0;
     for (uint32_t i = 0; i < shard->fragment_count; i++) {
         cut->versions[i] = shard->fragments[i].version;
@@ -45,7 +46,11 @@ bool sy_cut_make(struct sy_cut *cut, uint64_t id)
 
 void sy_cut_marker(struct sy_cut *cut, uint32_t m, const struct dl_wire_marker *marker)
 {
-    (void)sy_cut_make(cut, marker->id);
+    uint32_t learner = cut->roster->members[m].learner;
+    /* The proof does not cover the tokens, and false ones would keep this shard out of the checkpoint. */
+    if (sy_cut_make(cut, marker->id) && (sy_is_trusted(cut->roster, learner) || learner == DL_OWNERS_LEARNER)) {
+        cut->tokens = marker->checkpoint_tokens;
+    }
     if (marker->id == cut->id && cut->is_open[m]) {
         sy_queue_add(cut->roster->shard->queue, &(struct sy_queued){.type = SY_ACT_CUT_LEARNER,
                                                                     .member = m,

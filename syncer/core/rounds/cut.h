@@ -11,7 +11,8 @@
 
 struct sy_cut {
     const struct sy_roster *roster;
-    uint64_t id; /* The last checkpoint's; 0: none. */
+    uint64_t id;     /* The last checkpoint's; 0: none. */
+    uint64_t tokens; /* Those of another shard's part of it; 0: unknown. */
     uint64_t versions[DL_SPEC_FRAGMENTS_MAX];
     bool *is_open; /* By member: its marker is awaited. */
     uint32_t open_count;

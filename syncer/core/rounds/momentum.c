@@ -32,7 +32,7 @@ static double progress_of(const struct sy_core *core)
 {
     const struct dl_training_spec *training = &core->shard.spec->training;
     double rounds = (double)core->rounds.merged * core->shard.spec->syncer.shards;
-    return fmax(training->token_budget > 0 ? (double)core->claims.tokens / (double)training->token_budget : 0,
+    return fmax(training->token_budget > 0 ? (double)sy_count_job(&core->count) / (double)training->token_budget : 0,
                 training->round_budget > 0 ? rounds / (double)training->round_budget : 0);
 }
 

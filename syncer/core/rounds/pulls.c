@@ -4,6 +4,7 @@
 #include "common/mem.h"
 #include "common/spec/rule.h"
 #include "syncer/core/rounds/momentum.h"
+#include "syncer/core/rounds/outage.h"
 
 #define BACKLOG_ROUNDS 3                      /* One is committed, one is merged, and one waits. */
 #define BACKLOG_ELEMENTS (UINT64_C(64) << 20) /* Small rounds are committed in batches, and take little memory. */
@@ -70,7 +71,7 @@ void sy_round_ask(struct sy_core *core, uint32_t local, uint32_t m)
     };
     if (!is_seed) {
         sy_rules_of(&core->exchange, m)->pull(&core->exchange, local, &pull);
-        bool is_plain = core->shard.finishing || sy_stall_lacks_outage(&core->stall, local);
+        bool is_plain = core->shard.finishing || sy_outage_is_unmerged(core, local);
         pull.flags |= !is_plain && sy_core_orthogonalizes(core, m) ? DL_PULL_ORTHOGONAL : 0;
     }
     if (is_open && !sy_answer_has_push(&round->answers[m])) {
@@ -236,6 +237,16 @@ static void run_steady(struct sy_core *core)
     sy_pace_cap(&core->pace, has_backlog(core));
 }
 
+/* Learners pause at the budget, so no steps would make these rounds due. */
+static void run_overdue(struct sy_core *core)
+{
+    for (uint32_t i = 0; i < core->shard.fragment_count && core->stall.since_ns != 0; i++) {
+        if (sy_stall_outlasts_budget(&core->stall, i) && sy_round_is_ready(core, i, sy_roster_need(&core->roster))) {
+            sy_round_open(core, i, 0);
+        }
+    }
+}
+
 void sy_pulls_run(struct sy_core *core)
 {
     if (!core->warmup.is_over) {
@@ -245,4 +256,5 @@ void sy_pulls_run(struct sy_core *core)
     if (!sy_warm_blocks(&core->warmup)) {
         run_steady(core);
     }
+    run_overdue(core);
 }

@@ -81,3 +81,13 @@ void sy_rounds_applied(struct sy_rounds *rounds, uint32_t local, uint64_t versio
         sy_mean_add(&rounds->means.spread, sy_seconds(rounds->shard->now_ns - round->committed_ns));
     }
 }
+
+const char *sy_rounds_delay(const struct sy_rounds *rounds)
+{
+    for (uint32_t i = 0; i < rounds->shard->fragment_count; i++) {
+        if (rounds->at[i].delayed) {
+            return rounds->delay_text;
+        }
+    }
+    return NULL;
+}

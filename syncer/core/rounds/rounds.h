@@ -30,6 +30,19 @@ enum sy_answer_state {
     SY_ANSWER_LATE_RECEIVED,
 };
 
+/* Each push that is not rejected gets one standing (trust/standing.c), from which trust/weight.c derives its weight. */
+enum sy_standing {
+    SY_STANDING_COUNTED, /* By the work that it reports. */
+    SY_STANDING_LIMITED, /* Likewise, up to the guard's limit. */
+    SY_STANDING_IGNORED, /* It has no effect on the model, and its tokens do not count. */
+};
+
+struct sy_judgement {
+    enum sy_standing standing;
+    double weight_limit; /* LIMITED: the guard's. IGNORED: the weight of the round's lightest push. */
+    double trimmed;      /* The share of its length that the guard clips. */
+};
+
 struct sy_offered_push {
     uint64_t round, admission, bytes;
     uint64_t sent_ns; /* The learner's clock; 0: unknown. */
@@ -40,7 +53,7 @@ struct sy_offered_push {
     uint64_t sum;                         /* Equal for pushes that came as one sum; 0: it came by itself. */
     bool was_carried;                     /* It was announced before the open round began. */
     bool is_judged;
-    double trimmed, weight; /* As judged. */
+    struct sy_judgement judgement;
 };
 
 struct sy_answer {
@@ -129,6 +142,7 @@ void sy_answer_move(struct sy_rounds *rounds, uint32_t local, uint32_t m, enum s
 /* Keeps an announced push for the next round, and tells its learner. */
 void sy_answer_carry(struct sy_rounds *rounds, uint32_t local, uint32_t m);
 void sy_rounds_assign(struct sy_rounds *rounds, uint32_t m);
+const char *sy_rounds_delay(const struct sy_rounds *rounds); /* Why a commit is delayed; NULL: none is. */
 /* Counts the verdict in `result`, and sends it to `m` unless that is SY_NO_MEMBER. */
 void sy_rounds_verdict(struct sy_rounds *rounds, uint32_t m, struct dl_wire_result result);
 /* A learner reports a version. The first to report the newest one shows how long an update takes to spread. */

@@ -231,7 +231,6 @@ uint64_t sy_claims_forgo_tokens(struct sy_claims *claims, uint32_t m, uint64_t t
 {
     uint64_t more = tokens - DL_MIN(tokens, claims->members[m].tokens);
     claims->members[m].tokens += more;
-    claims->forgone_tokens += more;
     return more;
 }
 

@@ -1,6 +1,6 @@
-/* sy_claims: how many of the tokens and steps that learners report count for the job.
+/* sy_claims: how many of the tokens and steps that learners report are believed.
  *
- * These counts decide when the job ends, how far the learning rate has decayed, and when rounds are due. So a claim
+ * The tokens bound the job's count (budget/count.h), and the steps decide when rounds are due. So a claim
  * counts only as far as it can be true: for the time that the learner has trained, at the usual speed of the others,
  * times the factor that its merged pushes have earned. A true claim that comes early counts a little later.
  *
@@ -47,7 +47,6 @@ struct sy_claims {
     double usual_rate[SY_CLAIM_KINDS]; /* One learner's last known rate per second; 0: unknown. */
     uint64_t step;                     /* The furthest learner's. */
     uint64_t tokens;                   /* Summed over all incarnations. */
-    uint64_t forgone_tokens;           /* In the life of this process. */
 };
 
 /* How far the job has come, for thresholds. Its own count waits for merges, and a learner's restarts at 0. */

@@ -365,7 +365,8 @@ static void bound_weights(const struct sy_guard *guard, struct sy_candidate *pus
     double weight = sy_median(weights, taken);
     for (uint32_t i = 0; i < count && count > 1 && weight > 0; i++) {
         struct sy_candidate *push = &pushes[i];
-        if (counts_in_full(guard, push)) {
+        push->is_limited = !counts_in_full(guard, push);
+        if (!push->is_limited) {
             continue;
         }
         /* Liars can be most of a small round, but not of all learners. */

@@ -78,8 +78,7 @@ struct sy_guard_fragment {
     uint32_t learner[SY_GUARD_DIRECTIONS];
     struct sy_direction direction[SY_GUARD_DIRECTIONS];
     double peak;               /* The highest baseline norm so far. */
-    uint64_t merged_at_tokens; /* The job's tokens at the last merge, which stall.c stores with the guard. */
-    uint32_t longest_steps;    /* The most that one merge has covered in this process. Not stored. */
+    uint64_t merged_at_tokens; /* The trained tokens at the last merge, which stall.c stores with the guard. */
     uint64_t votes_cast;
     struct sy_guard_vote votes[DL_SPEC_LEARNERS_MAX]; /* By learner id. */
 };
@@ -133,6 +132,7 @@ struct sy_candidate { /* A push of a round that is about to close. */
     double trimmed;   /* Share of its length that is not merged; 0: all of it is. */
     double agreement; /* Cosine with what the others push, where it could be compared. */
     bool is_compared;
+    bool is_limited; /* It does not count by the work that it reports, and `weight` is its limit. */
     bool is_outlier; /* Its norm exceeds sync.merge.normLimit times the baseline. */
     bool is_excused; /* It is exempt, and no outlier among its own learner's merged pushes. */
     float in_round;  /* Cosine with the other pushes of this round; 0: there are none, or sync.trust is open. */

@@ -1,7 +1,7 @@
 /* Serializes the guard's state (guard.h), little-endian, for table `guard` of tape.db.
  *
  *   learners   the sketch seed, then one record per learner; the record with id FROZEN_ID holds the frozen digest
- *              Records with ids from WITNESS_ID on, and the one with CROSS_CHECK_ID, hold cross_check.h. Older programs skip them.
+ *              Records with ids from WITNESS_ID on, and the one with CROSS_CHECK_ID, hold cross_check.h.
  *   fragment   the history of norms and directions, then peak norm, vote counter, token count and the votes
  *              Records with id USUALS_ID follow, each with several learners' usual norms. Older programs skip them.
  *

@@ -109,9 +109,10 @@ static bool has_lasted(const struct sy_idleness *idleness, const struct sy_push_
 
 static const char *cause_of(const struct sy_push_sizes *who)
 {
-    return who->fallen_from > 0 ? "its loss has fallen to next to nothing, so check its data and labels"
-                                : "its optimizer seems to skip every step, as after gradients that are not finite, so "
-                                  "check its GPU, its log and its learning rate";
+    return who->fallen_from > 0
+               ? "its loss has fallen to next to nothing, so check its data and labels"
+               : "its gradients are zero, or its optimizer skips every step, as after gradients that are "
+                 "not finite; unless its data explain that, check its log and its learning rate";
 }
 
 static void describe(const struct sy_idleness *idleness, uint32_t m, uint32_t others, char *text, size_t size)
@@ -124,10 +125,10 @@ static void describe(const struct sy_idleness *idleness, uint32_t m, uint32_t ot
              idleness->roster->members[m].learner, cause_of(&idleness->members[m]), more);
 }
 
-void sy_idleness_decide(struct sy_idleness *idleness)
+void sy_idleness_decide(struct sy_idleness *idleness, bool is_training_over)
 {
     const struct sy_roster *roster = idleness->roster;
-    if (roster->shard->finishing) { /* The last pushes are short, and the verdicts must outlast the learners. */
+    if (is_training_over) { /* The last pushes are short, and the verdicts must outlast the learners. */
         for (uint32_t m = 0; m < roster->end; m++) {
             idleness->members[m].is_idle = idleness->members[m].is_idle && idleness->members[m].still > 0;
         }

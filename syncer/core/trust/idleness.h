@@ -42,8 +42,9 @@ struct sy_idleness_push {
 void sy_idleness_assign(struct sy_idleness *idleness, uint32_t m);
 /* Call once for each push. Returns whether the learner's pushes have become much longer than its earlier ones. */
 bool sy_idleness_measure(struct sy_idleness *idleness, uint32_t m, const struct sy_idleness_push *push);
-/* Call once a round's pushes are measured. Decides who is idle. */
-void sy_idleness_decide(struct sy_idleness *idleness);
+/* Call once a round's pushes are measured. Decides who is idle. `is_training_over`: the budget is spent, so
+ * learners may only be waiting for the end. */
+void sy_idleness_decide(struct sy_idleness *idleness, bool is_training_over);
 
 static inline bool sy_is_idle(const struct sy_idleness *idleness, uint32_t m)
 {

@@ -6,8 +6,8 @@
 #include "common/mem.h"
 #include "common/merged_share.h"
 #include "syncer/core/trust/standing.h"
+#include "syncer/core/trust/weight.h"
 #include "syncer/merge/median.h"
-#include "syncer/merge/merge.h"
 
 #define MEAN_INTERVALS 8u   /* The running means cover so many rounds of each fragment, */
 #define MEAN_ROUNDS_MIN 32u /* and at least so many in all. */
@@ -49,11 +49,8 @@ static bool is_stronger(const struct sy_core *core, uint32_t m)
  * late push loses anyway is not the guard's doing. */
 static double kept_of(const struct sy_core *core, uint32_t local, const struct sy_participant *who)
 {
-    struct sy_participant whole = *who;
-    whole.weight = sy_merge_weight(&core->shard.spec->sync, who->facts.steps, who->facts.tokens,
-                                   core->shard.fragments[local].version - who->facts.base_version);
-    whole.trimmed = 0;
-    sy_rules_of(&core->exchange, who->member)->discount(&core->exchange, local, &whole);
+    struct sy_participant whole =
+        sy_weigh_push(core, local, who->member, (struct sy_judgement){.standing = SY_STANDING_COUNTED});
     double effect = whole.weight * (1 - whole.trimmed), reported = (double)core->reports.members[who->member].tokens;
     double counted = reported > 0 ? (double)core->claims.members[who->member].tokens / reported : 1;
     counted = counted < KEPT_ENOUGH && is_stronger(core, who->member) ? counted : 1; /* Otherwise it is catching up. */

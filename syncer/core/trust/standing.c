@@ -1,4 +1,4 @@
-/* What one push may do to the model: the round's part of guard.h (standing.h). */
+/* Gives each push of a round its standing, or rejects it (standing.h). */
 #include "syncer/core/trust/standing.h"
 
 #include "common/mem.h"
@@ -10,7 +10,6 @@
 
 #define ABSENT_SHARE 0.02   /* Share of the token budget that may stay unmerged for lack of missing learners' votes. */
 #define ABSENT_TIMEOUTS 2.0 /* A missing learner counts against a majority for this many sync.timeoutSeconds. */
-#define IDLE_WEIGHT 1e-9    /* In that of the lightest other push. */
 #define DISSENTS_TOLD 4     /* Consecutive pushes, since one can fail the direction check by chance. */
 #define DISSENT_SHOWN 128   /* Pushes. With different data the check fails on and off, and the warning should not. */
 
@@ -64,12 +63,12 @@ static void note_dissent(struct sy_core *core, const struct sy_candidate *push)
 }
 
 /* Steps that learners have made on the fragment, as they report: the lower median. 0: there is one at most to go by. */
-static uint32_t usual_steps(struct sy_core *core, uint32_t local, const bool *is_latecomer)
+static uint32_t usual_steps(struct sy_core *core, uint32_t local, const enum sy_outage_role *roles)
 {
     uint32_t count = 0;
     for (uint32_t m = 0; m < core->roster.end; m++) {
         if (sy_is_training(&core->roster.members[m]) && !sy_is_rejected(&core->roster, &core->roster.members[m]) &&
-            !sy_is_idle(&core->idleness, m) && !is_latecomer[core->roster.members[m].learner]) {
+            !sy_is_idle(&core->idleness, m) && roles[core->roster.members[m].learner] == SY_OUTAGE_VOTES) {
             core->shard.scratch[count++] = DL_MAX(core->reports.members[m].copies[local].steps, 1u);
         }
     }
@@ -100,7 +99,7 @@ static struct sy_candidate candidate_of(const struct sy_core *core, uint32_t loc
                                  .is_known = push->is_judged};
 }
 
-static void measure_motion(struct sy_core *core, uint32_t local)
+static void measure_idleness(struct sy_core *core, uint32_t local)
 {
     const struct sy_round *round = &core->rounds.at[local];
     for (uint32_t m = 0; m < core->roster.end; m++) {
@@ -119,28 +118,9 @@ static void measure_motion(struct sy_core *core, uint32_t local)
             sy_cross_check_on_surge(&core->guard.cross_check, learner);
         }
     }
-    sy_idleness_decide(&core->idleness);
-}
-
-/* An idle learner's push is merged, so that the learner follows the model and can show that it has recovered. The
- * guard has not seen the push, so none of its length counts. Its weight is not quite zero, since a round may have no
- * other push. */
-static void weigh_idle(struct sy_core *core, uint32_t local)
-{
-    double least = INFINITY;
-    for (uint32_t i = 0; i < core->candidate_count; i++) {
-        least = fmin(least, core->candidates[i].weight);
-    }
-    for (uint32_t m = 0; m < core->roster.end; m++) {
-        struct sy_answer *answer = &core->rounds.at[local].answers[m];
-        if (answer->state == SY_ANSWER_RECEIVED && sy_is_idle(&core->idleness, m)) {
-            sy_guard_forget_lengths(&core->guard, local, core->roster.members[m].learner);
-            answer->push.is_judged = true;
-            answer->push.trimmed = 1;
-            core->guard.learners[core->roster.members[m].learner].refused = 0;
-            answer->push.weight = IDLE_WEIGHT * (isfinite(least) ? least : 1);
-        }
-    }
+    uint64_t budget = core->shard.spec->training.token_budget;
+    sy_idleness_decide(&core->idleness, core->shard.finishing || (budget > 0 && sy_count_job(&core->count) >= budget));
+    sy_count_update_all(&core->count);
 }
 
 /* The round's pushes, in ascending order of learner ids. Those of idle learners must not set what is usual. */
@@ -198,11 +178,11 @@ static void refuse(struct sy_core *core, uint32_t local, const struct sy_candida
 }
 
 /* A short job could spend its whole budget while it waits for the votes of learners that never come. */
-static void update_electorate(struct sy_core *core, uint32_t local, uint32_t present, bool has_latecomers)
+static void update_electorate(struct sy_core *core, uint32_t local, uint32_t present, bool ends_outage)
 {
     double budget = (double)core->shard.spec->training.token_budget;
     double unmerged = (double)core->claims.tokens - (double)core->guard.fragments[local].merged_at_tokens;
-    if (has_latecomers || (budget > 0 && unmerged > ABSENT_SHARE * budget)) {
+    if (ends_outage || (budget > 0 && unmerged > ABSENT_SHARE * budget)) {
         core->guard.electorate = present;
     } else if (core->guard.electorate == 0) {
         core->guard.electorate = core->roster.wanted;
@@ -225,23 +205,56 @@ static void dissolve_refused_sums(struct sy_core *core, uint32_t local, uint32_t
     }
 }
 
-/* After an outage, latecomers have no say. Their few steps would make a holder's push look like an outlier, and their
- * own pushes describe the old weights. */
+/* `verdict` is the guard's, or NULL for the push of an idle learner, which the guard has not seen. */
+static struct sy_judgement judgement_of(const struct sy_candidate *verdict, enum sy_outage_role role, double lightest)
+{
+    if (verdict == NULL || (role == SY_OUTAGE_IS_IGNORED && verdict->sum == 0)) {
+        return (struct sy_judgement){.standing = SY_STANDING_IGNORED, .weight_limit = lightest};
+    }
+    return (struct sy_judgement){.standing = verdict->is_limited ? SY_STANDING_LIMITED : SY_STANDING_COUNTED,
+                                 .weight_limit = verdict->weight,
+                                 .trimmed = verdict->trimmed};
+}
+
+static void give_standings(struct sy_core *core, uint32_t local, const enum sy_outage_role *roles)
+{
+    struct sy_answer *answers = core->rounds.at[local].answers;
+    const struct sy_candidate *passed = core->candidates, *end = passed + core->candidate_count;
+    double lightest = passed < end ? INFINITY : 1;
+    for (const struct sy_candidate *push = passed; push < end; push++) {
+        lightest = fmin(lightest, push->weight);
+    }
+    for (const struct sy_candidate *push = passed; push < end; push++) {
+        answers[push->member].push.judgement = judgement_of(push, roles[push->learner], lightest);
+    }
+    for (uint32_t m = 0; m < core->roster.end; m++) {
+        uint32_t learner = core->roster.members[m].learner;
+        if (answers[m].state == SY_ANSWER_RECEIVED && sy_is_idle(&core->idleness, m)) {
+            sy_guard_forget_lengths(&core->guard, local, learner);
+            core->guard.learners[learner].refused = 0;
+            answers[m].push.is_judged = true;
+            answers[m].push.judgement = judgement_of(NULL, roles[learner], lightest);
+        }
+    }
+}
+
 void sy_judge(struct sy_core *core, uint32_t local)
 {
-    bool is_present[DL_SPEC_LEARNERS_MAX] = {false}, is_latecomer[DL_SPEC_LEARNERS_MAX] = {false};
-    measure_motion(core, local);
-    bool has_latecomers = sy_outage_find_latecomers(core, local, is_latecomer);
-    uint32_t count = gather(core, local, usual_steps(core, local, is_latecomer));
+    bool is_present[DL_SPEC_LEARNERS_MAX] = {false};
+    enum sy_outage_role roles[DL_SPEC_LEARNERS_MAX] = {SY_OUTAGE_VOTES};
+    measure_idleness(core, local);
+    bool ends_outage = sy_outage_find_roles(core, local, roles);
+    uint32_t count = gather(core, local, usual_steps(core, local, roles));
     for (uint32_t m = 0; m < core->roster.end; m++) {
-        if (sy_is_training(&core->roster.members[m]) && !sy_is_idle(&core->idleness, m)) {
-            is_present[core->roster.members[m].learner] = !is_latecomer[core->roster.members[m].learner];
+        const struct sy_member *member = &core->roster.members[m];
+        if (sy_is_training(member) && !sy_is_idle(&core->idleness, m)) {
+            is_present[member->learner] = roles[member->learner] == SY_OUTAGE_VOTES;
         }
     }
     for (uint32_t i = 0; i < count; i++) {
-        is_present[core->candidates[i].learner] = !is_latecomer[core->candidates[i].learner];
+        is_present[core->candidates[i].learner] = roles[core->candidates[i].learner] == SY_OUTAGE_VOTES;
     }
-    update_electorate(core, local, sy_guard_count_present(is_present), has_latecomers);
+    update_electorate(core, local, sy_guard_count_present(is_present), ends_outage);
     if (count > 0) {
         sy_guard_judge(&core->guard, local, core->candidates, count, is_present, &core->shard.spec->sync);
     }
@@ -251,8 +264,6 @@ void sy_judge(struct sy_core *core, uint32_t local)
         const struct sy_candidate *push = &core->candidates[i];
         struct sy_offered_push *offered = &core->rounds.at[local].answers[push->member].push;
         offered->is_judged = true;
-        offered->trimmed = push->trimmed;
-        offered->weight = (is_latecomer[push->learner] && push->sum == 0 ? IDLE_WEIGHT : 1) * push->weight;
         if (!push->is_known) {
             note_dissent(core, push);
         }
@@ -264,12 +275,11 @@ void sy_judge(struct sy_core *core, uint32_t local)
             core->candidates[core->candidate_count++] = *push;
         }
     }
-    weigh_idle(core, local);
+    give_standings(core, local, roles);
 }
 
 void sy_judge_merged(struct sy_core *core, uint32_t local)
 {
-    uint32_t steps = 0;
     sy_guard_remember(&core->guard, local, core->candidates, core->candidate_count);
     for (uint32_t i = 0; i < core->candidate_count; i++) {
         const struct sy_candidate *push = &core->candidates[i];
@@ -277,10 +287,5 @@ void sy_judge_merged(struct sy_core *core, uint32_t local)
                          push->peer_steps);
         sy_nans_merged(&core->losses.nans, &core->roster, push->member);
         sy_admission_merged(core, push->learner);
-        if (!sy_outage_is_newcomer(core, local, push->member)) {
-            steps = DL_MAX(steps, (uint32_t)((1 - push->trimmed) * push->steps));
-        }
     }
-    core->rounds.at[local].ends_outage = sy_stall_brings_work(&core->stall, local, steps);
-    sy_stall_merged(&core->stall, local, steps, core->finish.awaits_return);
 }

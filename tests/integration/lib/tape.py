@@ -49,4 +49,5 @@ def read_tape(folder):
         " p.weight, p.trimmed from participants p join commits c using(fragment, version)"
         " where p.version > 1 order by c.round, p.learner")]
     totals = base.execute("select * from totals").fetchone()
-    return Tape(rounds, participants, dict(totals) if totals else {})
+    trained = base.execute("select name, value from counters where name = 'tokens_trained'").fetchall()
+    return Tape(rounds, participants, dict(totals) | dict(map(tuple, trained)) if totals else {})

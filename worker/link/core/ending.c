@@ -6,8 +6,8 @@
 
 #include "common/mem.h"
 #include "worker/link/core/conn.h"
-#include "worker/link/core/job.h"
 #include "worker/link/core/notes.h"
+#include "worker/link/core/shard_counts.h"
 
 void wk_end(struct wk_link *link, enum wk_end end, const char *fmt, ...)
 {
@@ -90,16 +90,16 @@ bool wk_outlasts_shard(const struct wk_link *link)
     return false;
 }
 
-static bool must_be_over(const struct wk_link *link, int64_t now_ns)
+/* No shard ends the job while another is away, so only the learner can end that wait. */
+static bool has_waited_enough(const struct wk_link *link, int64_t now_ns)
 {
-    int64_t lost_ns = INT64_MIN;
+    bool is_any_gone = false;
     for (uint32_t i = 0; i < link->shards; i++) {
-        if (link->conns[i].state == WK_CONN_READY) {
-            return false;
-        }
-        lost_ns = DL_MAX(lost_ns, link->conns[i].lost_ns);
+        const struct wk_conn *conn = &link->conns[i];
+        is_any_gone |=
+            conn->state != WK_CONN_READY && !conn->stopped && now_ns - conn->lost_ns >= WK_AWAY_MS * WK_NS_PER_MS;
     }
-    return gives_up_on_shards(link) && wk_budget_is_spent(link) && now_ns - lost_ns >= WK_AWAY_MS * WK_NS_PER_MS;
+    return is_any_gone && gives_up_on_shards(link) && wk_budget_is_spent(link);
 }
 
 static enum dl_stop_result stop_result(const struct wk_link *link)
@@ -150,11 +150,12 @@ bool wk_stop_reached(struct wk_link *link, int64_t now_ns)
         gone += gives_up_on_shards(link) && !conn->stopped && conn->state != WK_CONN_READY &&
                 now_ns - conn->lost_ns >= timeout_ns;
     }
-    if (must_be_over(link, now_ns)) {
-        wk_end(link, WK_END_MISSED,
-               "no syncer could be reached for %d s, in which the job's %llu tokens must have been trained: it is over "
-               "without this learner",
-               WK_AWAY_MS / 1000, (unsigned long long)link->terms.token_budget);
+    if (has_waited_enough(link, now_ns)) {
+        wk_end(
+            link, WK_END_MISSED,
+            "a syncer could not be reached for %d s, in which the job's %llu tokens must have been trained: it is over "
+            "without this learner",
+            WK_AWAY_MS / 1000, (unsigned long long)link->terms.token_budget);
         return true;
     }
     bool is_late = link->conns[0].missed_end && !link->terms.welcomed; /* The others wait for shard 0's WELCOME. */

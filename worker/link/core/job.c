@@ -5,28 +5,17 @@
 #include <string.h>
 
 #include "common/mem.h"
-
-void wk_job_on_count(struct wk_link *link, uint64_t step, uint64_t tokens)
-{
-    link->job.step = DL_MAX(link->job.step, step);
-    link->job.tokens = DL_MAX(link->job.tokens, tokens);
-    link->job.heard_tokens = link->boundary.tokens;
-}
+#include "worker/link/core/shard_counts.h"
 
 void wk_job_on_marker(struct wk_link *link, const struct dl_wire_marker *marker)
 {
     if (marker->id > link->job.marker.id) {
-        link->job.marker =
-            (struct dl_wire_marker){.id = marker->id, .step = link->boundary.step, .tokens = link->boundary.tokens};
+        link->job.marker = (struct dl_wire_marker){.id = marker->id,
+                                                   .step = link->boundary.step,
+                                                   .tokens = link->boundary.tokens,
+                                                   .checkpoint_tokens = marker->checkpoint_tokens};
         memcpy(link->job.marker.proof, marker->proof, sizeof link->job.marker.proof);
     }
-}
-
-bool wk_budget_is_spent(const struct wk_link *link)
-{
-    uint64_t since = (link->boundary.tokens - link->job.heard_tokens) * DL_MAX(link->terms.learners, 1u);
-    return link->boundary.joined && link->terms.token_budget > 0 &&
-           link->job.tokens + since >= link->terms.token_budget;
 }
 
 void wk_job_on_main(struct wk_link *link, uint32_t shard, uint8_t main)
@@ -39,7 +28,8 @@ void wk_job_on_main(struct wk_link *link, uint32_t shard, uint8_t main)
 void wk_job_on_heartbeat(struct wk_link *link, uint32_t shard, const struct dl_wire_heartbeat *heartbeat)
 {
     wk_job_on_main(link, shard, heartbeat->main);
-    wk_job_on_count(link, heartbeat->step, heartbeat->tokens);
+    link->job.step = DL_MAX(link->job.step, heartbeat->step);
+    wk_counts_on_heartbeat(link, shard, heartbeat->tokens, heartbeat->lead);
     if (shard == 0) {
         link->job.loss = heartbeat->has_loss ? heartbeat->loss : NAN;
         link->job.validation_loss = heartbeat->has_validation_loss ? heartbeat->validation_loss : NAN;
@@ -49,7 +39,8 @@ void wk_job_on_heartbeat(struct wk_link *link, uint32_t shard, const struct dl_w
 /* The syncer may have been rolled back, so the stage is forgotten until a pull names it again. */
 void wk_job_on_welcome(struct wk_link *link, uint32_t shard, const struct dl_wire_welcome *welcome)
 {
-    wk_job_on_count(link, welcome->step, welcome->tokens);
+    link->job.step = DL_MAX(link->job.step, welcome->step);
+    wk_counts_on_welcome(link, shard, welcome->tokens, welcome->lead);
     link->job.stage = 0;
     if (shard == 0) {
         link->job.job_steps = welcome->job_steps;

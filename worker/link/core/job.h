@@ -4,7 +4,6 @@
 
 #include "worker/link/core/state.h"
 
-void wk_job_on_count(struct wk_link *link, uint64_t step, uint64_t tokens);
 void wk_job_on_heartbeat(struct wk_link *link, uint32_t shard, const struct dl_wire_heartbeat *heartbeat);
 void wk_job_on_marker(struct wk_link *link, const struct dl_wire_marker *marker);
 void wk_job_on_main(struct wk_link *link, uint32_t shard, uint8_t main); /* enum dl_main; shard 0 decides. */
@@ -12,7 +11,5 @@ void wk_job_on_welcome(struct wk_link *link, uint32_t shard, const struct dl_wir
 void wk_job_on_pull(struct wk_link *link, const struct dl_wire_pull *pull);
 void wk_job_on_verdict(struct wk_link *link, enum dl_verdict verdict);
 void wk_job_on_progress(struct wk_link *link, int64_t now_ns); /* The first state has moved in either direction. */
-/* Whether the job's budget is spent by now, if every learner has gone on like this one since the last report. */
-bool wk_budget_is_spent(const struct wk_link *link);
 
 #endif

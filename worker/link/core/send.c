@@ -17,6 +17,7 @@
 #include "worker/link/core/push.h"
 #include "worker/link/core/recover_handover.h"
 #include "worker/link/core/recover_internal.h"
+#include "worker/link/core/shard_counts.h"
 #include "worker/link/core/tape.h"
 #include "worker/link/core/waits.h"
 
@@ -221,15 +222,18 @@ static void add_warning(struct wk_link *link, struct dl_wire_heartbeat *heartbea
     memcpy(heartbeat->warning, link->warnings.newest[sender->warnings_sent++ % WK_WARNINGS_MAX], DL_WIRE_WARNING_MAX);
 }
 
-static bool has_news(const struct wk_link *link, uint32_t shard)
+static bool has_news(const struct wk_link *link, int64_t now_ns, uint32_t shard)
 {
-    return link->conns[shard].report_due || wk_handover_is_due(link, shard) || has_warning(link, shard);
+    struct dl_wire_lead lead = wk_counts_report(link, now_ns, shard), sent = link->out[shard].lead_sent;
+    return lead.state != sent.state || lead.surplus != sent.surplus || link->conns[shard].report_due ||
+           wk_handover_is_due(link, shard) || has_warning(link, shard);
 }
 
 static bool send_heartbeat(struct wk_link *link, int64_t now_ns, uint32_t shard, struct dl_wire_message *out)
 {
     struct wk_outgoing *sender = &link->out[shard];
-    if (!has_news(link, shard) && now_ns - sender->sent_ns < (int64_t)link->conns[shard].heartbeat_ms * WK_NS_PER_MS) {
+    if (!has_news(link, now_ns, shard) &&
+        now_ns - sender->sent_ns < (int64_t)link->conns[shard].heartbeat_ms * WK_NS_PER_MS) {
         return false;
     }
     out->type = DL_WIRE_HEARTBEAT;
@@ -245,6 +249,7 @@ static bool send_heartbeat(struct wk_link *link, int64_t now_ns, uint32_t shard,
         report->down_offset_ns = dl_meter_offset_ns(&link->in[shard].down);
         report->exchange_ns = link->boundary.exchange_ns;
     }
+    out->as.heartbeat.lead = sender->lead_sent = wk_counts_report(link, now_ns, shard);
     wk_handover_fill(link, shard, &out->as.heartbeat);
     if (has_warning(link, shard)) {
         add_warning(link, &out->as.heartbeat);
@@ -284,7 +289,7 @@ static enum wk_act_type send_when_ready(struct wk_link *link, int64_t now_ns, ui
     bool meta_first = !sender->meta_was_last;
     sender->meta_was_last = false;
     if (send_marker(link, shard, out) || wk_lease_send(link, now_ns, shard, out) ||
-        (has_news(link, shard) && send_heartbeat(link, now_ns, shard, out))) {
+        (has_news(link, now_ns, shard) && send_heartbeat(link, now_ns, shard, out))) {
         return WK_ACT_SEND;
     }
     if (meta_first && send_meta(link, shard, out)) {
@@ -339,6 +344,7 @@ void wk_send_on_lost(struct wk_link *link, uint32_t shard)
     struct wk_outgoing *sender = &link->out[shard];
     sender->chunk_busy = sender->hello_sent = sender->meta_was_last = false;
     sender->marker_sent = sender->warnings_sent = 0;
+    sender->lead_sent = (struct dl_wire_lead){0};
 }
 
 void wk_link_warn_owner(struct wk_link *link, const char *text)
@@ -363,7 +369,7 @@ void wk_link_report(struct wk_link *link, double loss, uint32_t sequences, uint6
     }
     link->evaluations.newest[link->evaluations.made % WK_EVALUATIONS_MAX] = (struct dl_wire_evaluation){
         .round = link->boundary.last_round,
-        .tokens = link->job.tokens,
+        .tokens = link->counts.tokens,
         .loss = loss,
         .sequences = sequences,
         .parameter_hash = parameter_hash,

@@ -58,9 +58,10 @@ struct wk_outgoing {
     bool is_push_due; /* A part of a bookmark has gone out since a push last had its turn. */
     int64_t sent_ns;
     uint64_t heartbeats, transfers, evaluations_sent;
-    uint64_t warnings_sent; /* On this connection. */
-    uint64_t marker_sent;   /* On this connection; 0: none. */
-    bool chunk_busy;        /* A chunk's bytes are being read by the shell. */
+    uint64_t warnings_sent;        /* On this connection. */
+    uint64_t marker_sent;          /* On this connection; 0: none. */
+    struct dl_wire_lead lead_sent; /* On this connection. */
+    bool chunk_busy;               /* A chunk's bytes are being read by the shell. */
     uint32_t chunk_fragment, chunk_bytes;
 };
 
@@ -287,9 +288,20 @@ struct wk_terms { /* From WELCOME. */
     uint32_t settings_changes;
 };
 
+struct wk_shard_count {
+    uint64_t job, own; /* The job's tokens and the shard's, as it last reported them. */
+    uint64_t lag;      /* How far it was at least behind the highest count then. */
+    bool is_unconfirmed;
+};
+
+struct wk_counts {
+    uint64_t tokens;       /* The job's. */
+    uint64_t heard_tokens; /* This learner's own tokens when a syncer last reported those. */
+    struct wk_shard_count shards[DL_SPEC_SHARDS_MAX];
+};
+
 struct wk_job {
-    uint64_t step, tokens;        /* Sums over all learners. */
-    uint64_t heard_tokens;        /* This learner's own tokens when a syncer last reported those. */
+    uint64_t step;                /* The furthest learner's. */
     struct dl_wire_marker marker; /* The newest heard of, and where this learner was then; id 0: none. */
     uint64_t verdicts[DL_VERDICT_COUNT];
     uint32_t refused;    /* Pushes in a row, for what was in them. */
@@ -365,6 +377,7 @@ struct wk_link {
     uint32_t shards;             /* Constant. */
     struct wk_terms terms;       /* welcome.c */
     struct wk_job job;
+    struct wk_counts counts;     /* shard_counts.c */
     struct wk_boundary boundary; /* step.c */
     struct wk_waits waits;
     struct wk_ending ending;

@@ -10,16 +10,15 @@
 #include "worker/link/core/ending.h"
 #include "worker/link/core/flush.h"
 #include "worker/link/core/fragment.h"
-#include "worker/link/core/job.h"
 #include "worker/link/core/lease.h"
 #include "worker/link/core/notes.h"
 #include "worker/link/core/push.h"
 #include "worker/link/core/recover_internal.h"
+#include "worker/link/core/shard_counts.h"
 #include "worker/link/core/update.h"
 #include "worker/link/core/waits.h"
 
-#define SILENT_HEARTBEATS 3 /* A frozen machine closes no connection. */
-#define PAUSE_STEPS 50      /* A paused learner takes one step in the time of so many. */
+#define PAUSE_STEPS 50 /* A paused learner takes one step in the time of so many. */
 
 void wk_link_on_step(struct wk_link *link, int64_t now_ns, uint64_t tokens, float loss)
 {
@@ -84,24 +83,12 @@ void wk_link_on_copying(struct wk_link *link, uint32_t p)
 
 /* --- waiting ----------------------------------------------------------------------------------------------------- */
 
-static bool has_silent_shard(const struct wk_link *link, int64_t now_ns)
-{
-    for (uint32_t i = 0; i < link->shards; i++) {
-        const struct wk_conn *conn = &link->conns[i];
-        int64_t silence_ns = SILENT_HEARTBEATS * (int64_t)conn->heartbeat_ms * WK_NS_PER_MS;
-        if (!conn->stopped && (conn->state != WK_CONN_READY || now_ns - conn->heard_ns > silence_ns)) {
-            return true;
-        }
-    }
-    return false;
-}
-
 /* During an outage, steps beyond the budget could not count. Like the pause at the end, this returns now and then. */
 static void pause_if_spent(struct wk_link *link, int64_t now_ns, int64_t *until_ns)
 {
     bool is_spent = wk_budget_is_spent(link);
     bool pauses = link->identity.role == DL_ROLE_LEARNER && (is_spent || wk_outlasts_shard(link)) &&
-                  has_silent_shard(link, now_ns);
+                  wk_counts_await_shard(link, now_ns, UINT32_MAX);
     if (pauses && !link->boundary.is_paused && !is_spent) {
         wk_note(link, 2, "%s", "training pauses until the syncers answer, since one of them has ended the job");
     } else if (pauses && !link->boundary.is_paused) {

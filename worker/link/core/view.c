@@ -50,7 +50,7 @@ void wk_link_view(const struct wk_link *link, struct wk_link_view *view)
         .step = link->boundary.step,
         .tokens = link->boundary.tokens,
         .ensemble_step = link->job.step,
-        .tokens_all = link->job.tokens,
+        .tokens_all = link->counts.tokens,
         .token_budget = link->terms.token_budget,
         .learners = link->terms.learners,
         .learners_training = link->job.training,
