@@ -85,7 +85,46 @@ static void test_a_vouch_acts_at_once_and_the_warning_ends_with_the_dissent(void
     rig_free(rig);
 }
 
+/* Learner 0 takes 20 steps for each of the others', and its pushes have this cosine with theirs. */
+static enum sy_dissent dissent_of_fast_learner(double cosine)
+{
+    static struct sy_direction slow, fast;
+    for (uint32_t k = 0; k < SY_DIRECTION; k++) {
+        slow.values[k] = 20;
+        fast.values[k] = (int8_t)lround(80 * cosine + (k % 2 == 0 ? 80 : -80) * sqrt(1 - cosine * cosine));
+    }
+    struct rig *rig = start(DL_TRUST_KNOWN, OWN);
+    for (uint32_t i = 0; i < ROUNDS; i++) {
+        uint64_t round = rig_open_round(rig, LEARNERS).round;
+        for (uint64_t steps = 19 * (rig->members[0].step - rig->members[0].applied_step[0]); steps > 0; steps--) {
+            rig_step(rig, 0);
+        }
+        for (uint32_t m = 0; m < LEARNERS && rig_count(rig, SY_ACT_MERGE) == 0; m++) {
+            const struct dl_wire_push push = rig_push_of(rig, m, 0, round);
+            CU_ASSERT_EQUAL_FATAL(rig_announce(rig, m, &push), DL_VERDICT_ACCEPTED);
+            sy_core_on_push_received(rig->core, rig->now_ns, m, round, 0, true,
+                                     (struct sy_measured){.norm = m == 0 ? 4 : 1, .direction = m == 0 ? &fast : &slow});
+            rig_event(rig);
+        }
+        rig_commit(rig, 0);
+        for (uint32_t m = 0; m < LEARNERS; m++) {
+            rig_apply(rig, m, 0);
+        }
+    }
+    enum sy_dissent dissent = sy_core_dissent(rig->core, 0);
+    rig_free(rig);
+    return dissent;
+}
+
+static void test_a_much_faster_learner_is_named_only_for_clear_opposition(void)
+{
+    CU_ASSERT_EQUAL(dissent_of_fast_learner(-0.15), SY_DISSENT_NONE);
+    CU_ASSERT_EQUAL(dissent_of_fast_learner(-0.4), SY_DISSENT_MERGED);
+}
+
 UNIT_MAIN("core_dissent",
+          {"a much faster learner is named only for clear opposition",
+           test_a_much_faster_learner_is_named_only_for_clear_opposition},
           {"direction refuses only those who are checked", test_direction_refuses_only_those_who_are_checked},
           {"a vouch acts at once, and the warning ends with the dissent",
            test_a_vouch_acts_at_once_and_the_warning_ends_with_the_dissent})

@@ -47,8 +47,8 @@
 #define CERTAINTY 2.0       /* Standard errors. */
 #define AGREEMENT_SHARE 0.1 /* A learner that agrees less than this share of what the others do pulls nowhere. */
 #define AGREEMENT_SHARE_OPEN 0.33
-#define VOTERS_MAX 64  /* With sync.trust open: more do not make a majority more certain. */
-#define TURNED (-0.25) /* Cosine with a learner's own last push. */
+#define VOTERS_MAX 64   /* With sync.trust open: more do not make a majority more certain. */
+#define OPPOSED (-0.25) /* A cosine that neither noise nor overshoot explains. */
 /* Where nobody agrees with anybody, pushes are noise around a loss that has settled: each takes back a little of what
  * the last ones did, at a mean cosine of -0.04 to -0.08. Only what is clearly below that pulls the other way. */
 #define SETTLED (-0.1)
@@ -453,7 +453,7 @@ static void look_back(struct sy_guard *guard, const struct sy_guard_fragment *be
             int32_t last[SY_DIRECTION] = {0};
             bool is_known;
             add(last, &before->direction[at], 1);
-            if (cosine(push, last, false, &is_known) < TURNED) {
+            if (cosine(push, last, false, &is_known) < OPPOSED) {
                 guard->learners[push->learner].merged = 0;
             }
             return;
@@ -609,6 +609,14 @@ static bool is_much_slower(const struct sy_candidate *push)
     return 2 * (uint64_t)push->steps < push->peer_steps;
 }
 
+/* The few steps of much slower learners mostly take back the overshoot of the last merge, which a fast learner has
+ * made. So they agree with each other, and had a mean cosine of -0.1 with its healthy pushes. The others' losses check
+ * such a learner instead (cross_check.h), and only a trusted one gets this allowance. */
+static bool is_much_faster(const struct sy_candidate *push)
+{
+    return push->is_trusted && push->peer_steps > 0 && push->steps > SPEED_AT_ONCE * push->peer_steps;
+}
+
 static void judge_direction(struct sy_guard *guard, uint32_t fragment, struct sy_candidate *pushes, uint32_t count,
                             const bool *is_present, bool is_open)
 {
@@ -627,6 +635,7 @@ static void judge_direction(struct sy_guard *guard, uint32_t fragment, struct sy
         double margin = CERTAINTY * error * (!who->distrusted ? 1 : is_slow ? 0.5 : 0);
         double needed = fmin(agreement_needed(usual, is_open, who->distrusted), shared);
         double least = is_slow || is_proven(who) ? fmin(needed, SETTLED) : needed;
+        least = is_much_faster(&pushes[i]) ? fmin(least, OPPOSED) : least;
         who->distrusted = who->samples >= SAMPLES_MIN && who->agreement + margin < least;
         who->in_round = who->distrusted && is_proven(who) ? 0 : who->in_round;
     }
