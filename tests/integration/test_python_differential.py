@@ -81,15 +81,15 @@ def overlapping(seed):
     model = torch.nn.Sequential(torch.nn.Linear(8, 8), torch.nn.BatchNorm1d(8))
     model.register_buffer("seen", torch.zeros(()))
     twin = copy.deepcopy(model)
-    optimizer = torch.optim.SGD([*model.parameters(), *twin.parameters()], lr=0.01)
+    optimizers = [torch.optim.SGD(own.parameters(), lr=0.01) for own in (model, twin)]
     with diloco.Learner(model) as learner:
         while learner.info.updates_total < 10:
             batch = torch.randn(32, 8)
-            optimizer.zero_grad()
-            for own in (model, twin):
+            for own, optimizer in zip((model, twin), optimizers):
+                optimizer.zero_grad()
                 (own(batch) - batch).square().mean().backward()
                 own.seen += 1
-            optimizer.step()
+                optimizer.step()
             time.sleep(0.005)
             learner.step(tokens=1)
         check_close(model.state_dict(), twin.state_dict(), "learner and plain script", 1e-4)

@@ -143,6 +143,8 @@ def test_schedules_of_known_length_follow_the_job(_build):
         plain = run(make, EVEN, steps=None)[0]
         check(run(make, EVEN) == (plain, []), f"{name}: an undisturbed job has another schedule")
         check(run(make, UNEVEN[:LENGTH], is_steady=True)[0] == plain, f"{name}: a job's only learner has another one")
+        rates, heard = run(make, even(LENGTH / 2), LENGTH / 2, is_steady=True)
+        check(rates == plain[:LENGTH // 2] and "lasts 200 steps" in heard[0], f"{name} in a short job: {heard}")
         for steps in (1.2 * LENGTH, 3 * LENGTH):
             rates, heard = run(make, even(steps), steps, is_steady=True)
             rest = rates[rates.index(max(rates)):]

@@ -243,7 +243,7 @@ class Pace:
         if not self.follows and (is_measured or self._followed):
             self._estimate(own, job, DRIFT_STEPS * self.move)
         self._fits = self._is_near(own, job)
-        if self._fits and not self.follows and (not job.is_steady or (is_measured and self._is_off(own))):
+        if self._fits and not self.follows and (not job.is_steady or (is_measured and own > self.length * MISMATCH_MAX)):
             self.follows, self._lowest = True, self.position if job.is_steady else None
 
     def _plan_epochs(self, job: JobPace) -> None:
@@ -253,7 +253,8 @@ class Pace:
         self._measure(own)
         if not self.follows:
             self._estimate(own, job, 1)
-        if not self.follows and self._is_near(own, job):
+        is_cut_short = job.is_steady and own * MISMATCH_MAX < self.length  # As the script alone would be.
+        if not self.follows and self._is_near(own, job) and not is_cut_short:
             drift = abs(self.position - self.position_at(job.progress, self.length))
             if self._is_off(own) or drift > max(DRIFT * self.length, 0.5):
                 self.follows, self._lowest = True, self.position
