@@ -5,7 +5,7 @@
 # The release build takes its compiler and libraries from release/packages.lock, and none from this machine.
 PORTABLE := release/python.sh release/portable.py
 # Released images are tagged with the version, which the chart expects, unless IMAGE_TAG is given.
-RELEASE_TAG = $(if $(filter file,$(origin IMAGE_TAG)),$(shell cut -s -d '"' -f 2 common/version.h),$(IMAGE_TAG))
+RELEASE_TAG = $(if $(filter file,$(origin IMAGE_TAG)),$(shell grep -m 1 -Po '"\K[^"]+' common/version.h),$(IMAGE_TAG))
 
 release-tools:
 	@tests/deps.sh wheel release
@@ -47,7 +47,7 @@ install: all
 	ln -sf libdiloco.so.0 $(INSTALL_ROOT)/lib/libdiloco.so
 	install -D -m 644 -t $(INSTALL_ROOT)/include worker/link/diloco.h
 	install -D -m 644 release/diloco.pc.in $(INSTALL_ROOT)/lib/pkgconfig/diloco.pc
-	sed -i "s/@VERSION@/$$(cut -s -d '"' -f 2 common/version.h)/; s|@LLHTTP_LIBS@|$(LLHTTP_LIBS)|" \
+	sed -i "s/@VERSION@/$$(grep -m 1 -Po '"\K[^"]+' common/version.h)/; s|@LLHTTP_LIBS@|$(LLHTTP_LIBS)|" \
 	  $(INSTALL_ROOT)/lib/pkgconfig/diloco.pc
 	install -D -m 644 release/completion.bash $(INSTALL_ROOT)/share/bash-completion/completions/diloco
 	ln -sf diloco $(INSTALL_ROOT)/share/bash-completion/completions/kubectl-diloco

@@ -10,7 +10,7 @@ fail() {
     exit 2
 }
 
-version=$(cut -s -d '"' -f 2 common/version.h)
+version=$(grep -m 1 -Po '"\K[^"]+' common/version.h)
 registry=${REGISTRY:-}
 registry=${registry%/}
 tag=${PUSH_TAG:-$version}
