@@ -19,6 +19,13 @@
 /* Names a file that exists once the stored results are in DL_ENV_RESULTS. If they cannot be, it says why. */
 #define DL_AGENT_RESULTS_READY "DILOCO_RESULTS_READY"
 
+/* Names the pod's folder, through which its processes talk to uploader.py. */
+#define DL_AGENT_FOLDER "DILOCO_AGENT_DIR"
+
+/* If DL_ENV_IMAGE has no digest, this file gets it soon after the container has started. */
+#define DL_AGENT_IMAGE_FOLDER "/etc/diloco/image"
+#define DL_AGENT_IMAGE_FILE "digest"
+
 #define DL_AGENT_RUN "run"
 #define DL_AGENT_STOP "stop"
 

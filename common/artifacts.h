@@ -4,6 +4,9 @@
  *   replaced/TIME/PATH            a result that a pod overwrote without having seen it, or that a rollback set aside
  *   logs/PROCESS.TIME.log         the end of one container's output
  *   crashes/PROCESS.TIME.log      the same for a container that failed
+ *   revisions/ID.json             the image, code, command and packages that have trained
+ *   revisions/requirements-ID.txt the versions that a program's first learner has installed
+ *   cache/...                     archives of installed requirements and compiled kernels. They are never exported.
  *   training/...                  the optimizer state, striped over all shards. It is never exported.
  *
  * Shard 0 has all the others. docs/protocol.md describes the requests. */
@@ -33,7 +36,8 @@
 #define DL_ARTIFACTS_BYTES_PER_PARAMETER 4
 #define DL_ARTIFACTS_RESULTS_BYTES (UINT64_C(1024) << 20)
 #define DL_ARTIFACTS_REPLACED_BYTES (UINT64_C(256) << 20)
-#define DL_ARTIFACTS_LOG_BYTES (UINT64_C(64) << 20) /* For logs, and again for crashes. */
+#define DL_ARTIFACTS_LOG_BYTES (UINT64_C(64) << 20)  /* For logs, and again for crashes. */
+#define DL_ARTIFACTS_CACHE_BYTES (UINT64_C(8) << 30) /* It uses only room that nothing else needs. */
 #define DL_ARTIFACTS_BYTES (DL_ARTIFACTS_RESULTS_BYTES + DL_ARTIFACTS_REPLACED_BYTES + 2 * DL_ARTIFACTS_LOG_BYTES)
 #define DL_ARTIFACTS_FILES_MAX 4096 /* In each of the folders above. */
 

@@ -31,6 +31,9 @@
 /* At a remote site: the file in which libdiloco leaves the job's result (operator/reconcile/guest.h). */
 #define DL_ENV_RESULT_FILE "DILOCO_RESULT_FILE"
 
+#define DL_ENV_IMAGE "DILOCO_IMAGE"     /* On a cluster: the container's image, with its digest if that is known. */
+#define DL_ENV_PROGRAM "DILOCO_PROGRAM" /* On a cluster: a digest that pods with the same image and code share. */
+
 #define DL_ENV_RESULTS "DILOCO_RESULTS_DIR" /* The folder whose files the job keeps. */
 /* Set for syncers that keep artifacts (artifacts.h), and for the scripts that store theirs there. */
 #define DL_ENV_ARTIFACTS "DILOCO_ARTIFACTS"

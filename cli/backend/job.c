@@ -27,7 +27,11 @@ static enum dl_rc read_secret(struct op_target *target, char out[DL_SECRET_BYTES
 
 static enum dl_rc read_view(struct op_target *target, struct op_view *view, struct dl_err *err)
 {
-    return op_cluster_read(target->cluster, view, err);
+    enum dl_rc rc = op_cluster_read(target->cluster, view, err);
+    if (rc == DL_OK) {
+        op_starting_add(&target->starting, target->cluster, view);
+    }
+    return rc;
 }
 
 static enum dl_rc read_outcome(struct op_target *target, struct op_outcome *outcome, struct dl_err *err)

@@ -37,4 +37,5 @@ void op_target_close(struct op_target *target)
 {
     op_cluster_close(target->cluster);
     free(target->history);
+    free(target->starting.pods);
 }

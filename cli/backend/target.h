@@ -6,6 +6,7 @@
 #define OP_TARGET_TARGET_H
 
 #include "cli/cluster/download.h"
+#include "cli/cluster/starting.h"
 #include "cli/cluster/stored_logs.h"
 #include "cli/run_folder/rundir.h"
 #include "common/auth/invitation.h"
@@ -15,6 +16,7 @@ struct op_target {
     char name[NAME_MAX + 1];    /* As people know it. */
     struct op_rundir dir;       /* run.c's */
     struct op_cluster *cluster; /* job.c's */
+    struct op_starting starting;
     /* A history that is expensive to get: from a run's tape, or from the volume of a job at this generation. */
     char *history;
     struct dl_err history_err;

@@ -127,7 +127,7 @@ static int parse(int argc, char **argv, struct arguments *out)
         {"image", "IMAGE", "with PyTorch or JAX (default: the template's, or " OP_DEFAULT_IMAGE ")",
          .text = &submission->image, .is_single = true},
         {"gpus", "N", "NVIDIA GPUs for each learner's pod; `torchrun` starts one process for each", .text = &gpus},
-        {"requirements", "FILE", "install these with pip whenever a pod starts", .text = &submission->requirements,
+        {"requirements", "FILE", "install these with pip for the job's pods", .text = &submission->requirements,
          .is_single = true},
         {"data", "CLAIM", "mount this PersistentVolumeClaim read-only at /data", .text = &submission->data_claim,
          .is_single = true},

@@ -13,7 +13,8 @@ static const char *state_of(const struct op_supervisor *s, const struct op_child
         return "stopping";
     }
     if (child->is_connected) {
-        return s->watch->work[child->id].current.step > 0 ? "training" : "joining";
+        const char *joining = op_view_joining_state(&s->watch->work[child->id].current);
+        return joining != NULL ? joining : "training";
     }
     bool was_seen = strcmp(s->watch->work[child->id].current.uid, child->uid) == 0;
     return was_seen ? "cut off" : "starting";

@@ -495,9 +495,9 @@ static void paint_learner(struct painter *p, const struct op_view_learner *learn
     begin_line(p);
     put(p, "%7u  ", learner->learner);
     style(p, is_fine ? GREEN : YELLOW);
-    put(p, "%-9s", learner->state);
+    put(p, "%-10s", learner->state);
     style(p, PLAIN);
-    put(p, " %8llu %9s %8s %7llu %7llu %9u", (unsigned long long)learner->step, rate, loss,
+    put(p, " %7llu %9s %8s %7llu %7llu %9u", (unsigned long long)learner->step, rate, loss,
         (unsigned long long)learner->behind, (unsigned long long)learner->merged, learner->restarts);
     paint_share(p, dl_status_learner_share(&p->view->status, learner->learner), 7);
     op_format_share(dl_status_learner_weight(&p->view->status, learner->learner), weight, sizeof weight);
@@ -521,7 +521,7 @@ static void paint_learners(struct painter *p, uint32_t lines)
     }
     begin_line(p);
     style(p, DIM);
-    put(p, "%7s  %-9s %8s %7s/s %8s %7s %7s %9s %7s %6s", "learner", "state", "step", dl_unit_name(view->status.unit),
+    put(p, "%7s  %-10s %7s %7s/s %8s %7s %7s %9s %7s %6s", "learner", "state", "step", dl_unit_name(view->status.unit),
         "loss", "behind", "pushes", "restarts", "merged", "weight");
     put(p, "%s", has_links(&view->status) ? "  bit/s up   down  rtt ms  codec" : "");
     put(p, "%s", has_places(&view->status) ? "  pool, site" : "");

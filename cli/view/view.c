@@ -130,6 +130,27 @@ static void read_run(struct op_view *view, const cJSON *run)
     view->event_count = dl_record_parse_array(&event_record, run, "events", view->events, OP_VIEW_EVENTS_MAX);
 }
 
+const char *op_view_joining_state(const struct dl_learner_status *learner)
+{
+    return learner->step > 0 ? NULL : learner->download < 1 ? "joining" : "first step";
+}
+
+void op_view_set_starting(struct op_view *view, uint32_t learner, const char *state)
+{
+    uint32_t at = 0;
+    while (at < view->learner_count && view->learners[at].learner < learner) {
+        at++;
+    }
+    if (at == view->learner_count || view->learners[at].learner != learner) {
+        if (view->learner_count == OP_VIEW_LEARNERS_MAX) {
+            return;
+        }
+        memmove(&view->learners[at + 1], &view->learners[at], (view->learner_count++ - at) * sizeof *view->learners);
+    }
+    view->learners[at] = (struct op_view_learner){.learner = learner, .loss = NAN};
+    snprintf(view->learners[at].state, sizeof view->learners[at].state, "%s", state);
+}
+
 void op_view_add_learner(struct op_view *view, const struct dl_learner_status *from)
 {
     if (view->learner_count == OP_VIEW_LEARNERS_MAX) {
@@ -146,7 +167,8 @@ void op_view_add_learner(struct op_view *view, const struct dl_learner_status *f
         .tokens_per_second = from->link == DL_LINK_CONNECTED ? from->tokens_per_second : 0,
         .loss = from->loss,
     };
-    snprintf(learner->state, sizeof learner->state, "%s", dl_learner_link_name(from->link));
+    const char *joining = from->link == DL_LINK_CONNECTED ? op_view_joining_state(from) : NULL;
+    snprintf(learner->state, sizeof learner->state, "%s", joining != NULL ? joining : dl_learner_link_name(from->link));
     view->tokens_per_second += learner->tokens_per_second;
 }
 

@@ -24,7 +24,7 @@ struct op_view_learner {
     uint64_t incarnation;
     uint32_t restarts;
     int32_t pid;    /* 0: no process. */
-    char state[16]; /* starting, training, joining, cut off, stopping, waiting, given up, gone */
+    char state[16]; /* Such as training, joining, cut off or given up. */
     uint64_t step, tokens, behind, merged;
     double tokens_per_second, loss;
 };
@@ -61,6 +61,11 @@ bool op_view_add_point(struct op_view *view, const struct dl_validation *validat
 
 /* Appends a row for a learner that only the syncers know, such as one started by hand. */
 void op_view_add_learner(struct op_view *view, const struct dl_learner_status *from);
+
+/* "joining" while a connected learner gets the weights, "first step" until it has taken one, and then NULL. */
+const char *op_view_joining_state(const struct dl_learner_status *learner);
+/* Gives a learner that has not joined a row with only this state, in place of its predecessor's. */
+void op_view_set_starting(struct op_view *view, uint32_t learner, const char *state);
 
 /* What was read is the last that a supervisor wrote which is gone: nothing of the run works any more. */
 void op_view_interrupt(struct op_view *view);

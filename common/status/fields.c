@@ -65,6 +65,7 @@ const struct dl_record_field dl_job_record = DL_TABLE(
     DL_VALUE("storageWarning", storage_warning, OPTIONAL),
     DL_TYPED("storageWarningCode", storage_warning_code, ENUM, .names = dl_warning_code_names, OPTIONAL),
     DL_VALUE("modelWarning", model_warning, OPTIONAL),
+    DL_VALUE("installing", installing, OPTIONAL),
     DL_VALUE("lastCheckpoint", last_checkpoint, OPTIONAL),
     DL_VALUE("keepsCheckpoints", keeps_checkpoints, SHARD_ONLY, OPTIONAL),
     DL_VALUE("keptCheckpoints", kept_checkpoints, SHARD_ONLY, OPTIONAL),

@@ -140,9 +140,10 @@ struct dl_job_status {
     char storage_warning[DL_STATUS_WARNING_MAX]; /* What is not stored, whatever else `warning` says. */
     char model_warning[DL_WIRE_TEXT_MAX];        /* The same for a rising loss, wrong counts and refused pushes. */
     enum dl_warning_code warning_code, storage_warning_code;
-    char last_checkpoint[DL_STATUS_WORD_MAX];            /* The newest that no rollback has undone; empty: none. */
-    char whole_checkpoint[DL_STATUS_WORD_MAX];           /* The same, if all shards are combined and name that one. */
-    bool keeps_checkpoints;                              /* The shard takes a list of checkpoints to keep, */
+    char installing[DL_WIRE_TEXT_MAX];         /* The learners that install their requirements, as in " 0 3 ". */
+    char last_checkpoint[DL_STATUS_WORD_MAX];  /* The newest that no rollback has undone; empty: none. */
+    char whole_checkpoint[DL_STATUS_WORD_MAX]; /* The same, if all shards are combined and name that one. */
+    bool keeps_checkpoints;                    /* The shard takes a list of checkpoints to keep, */
     char kept_checkpoints[DL_KEPT_CHECKPOINTS_TEXT_MAX]; /* and has this one. */
     char lost_checkpoint[DL_STATUS_WORD_MAX];            /* One of those that the shard no longer has; empty: none. */
     uint32_t named_checkpoints;                          /* Those that users have requested, */

@@ -10,18 +10,13 @@ Standard library only.
 import argparse
 import io
 import os
-import shutil
 import signal
-import site
-import subprocess
 import sys
 import tarfile
-import venv
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 EXIT_USAGE = 2  # The operator does not restart a learner that exits with this.
-NO_GIT = ". This image has no git: for a git+https URL, use https://github.com/OWNER/REPO/archive/COMMIT.tar.gz"
 
 
 def prepend(variable: str, folder: Path) -> None:
@@ -36,29 +31,14 @@ def unpack(code: Path) -> None:
         archive.extractall()
 
 
-def install(requirements: str) -> None:
-    """Install into a virtual environment on top of the image's packages, which this user cannot write to.
+def use_requirements(file: str) -> None:
+    sys.path.insert(0, str(HERE))  # An image may set PYTHONSAFEPATH.
+    import installer
 
-    `pip install --target` would download PyTorch again, and `--user` fails if the image uses a virtual environment.
-    """
-    folder = HERE / "requirements"
-    packages = folder / "lib" / f"python{sys.version_info.major}.{sys.version_info.minor}" / "site-packages"
-    done = folder / "installed"
-    if not done.exists():
-        venv.create(folder, clear=True, symlinks=True)
-        image = [*([site.getusersitepackages()] if site.ENABLE_USER_SITE else []), *site.getsitepackages()]
-        (packages / "image.pth").write_text(
-            "".join(f"import site; site.addsitedir({path!r})\n" for path in image), encoding="utf-8")
-        pip = [str(folder / "bin" / "python"), "-m", "pip", "install", "--no-cache-dir", "--disable-pip-version-check"]
-        if subprocess.run([*pip, "--requirement", requirements], check=False).returncode != 0:
-            hint = "" if shutil.which("git") else NO_GIT
-            sys.exit(f"pip could not install {requirements}; its messages are above{hint}")
-        (folder / "hook").mkdir()
-        shutil.copyfile(HERE / "requirements_hook.py", folder / "hook" / "sitecustomize.py")
-        done.touch()
-    prepend("PATH", folder / "bin")
-    prepend("PYTHONPATH", packages)  # For programs such as torchrun, which name the image's interpreter.
-    prepend("PYTHONPATH", folder / "hook")
+    installer.install(file)
+    prepend("PATH", installer.FOLDER / "bin")
+    prepend("PYTHONPATH", installer.PACKAGES)  # For programs such as torchrun, which name the image's interpreter.
+    prepend("PYTHONPATH", installer.FOLDER / "hook")
 
 
 def main() -> None:
@@ -73,7 +53,7 @@ def main() -> None:
         unpacked.touch()
     prepend("PYTHONPATH", HERE / "python")
     if options.requirements:
-        install(options.requirements)
+        use_requirements(options.requirements)
     for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores these, and the command would inherit that.
         signal.signal(number, signal.SIG_DFL)
     try:

@@ -2,6 +2,7 @@
 #include "syncer/artifacts/copies.h"
 
 #include <errno.h>
+#include <fnmatch.h>
 #include <string.h>
 
 #include "common/clock.h"
@@ -160,8 +161,11 @@ enum dl_rc sy_artifacts_roll_back(const char *path, const struct sy_results_roll
     for (uint32_t i = 0, count = folder.index.count; rc == DL_OK && i < count; i++) {
         const struct sy_entry entry = folder.index.entries[i];
         struct dl_err failure;
-        if (!entry.is_gone && entry.kind != SY_ENTRY_REFUSED && entry.written_ns > rollback->checkpoint_ns &&
-            sy_area_of(entry.name) == SY_AREA_RESULTS && take_back(&folder, entry, reason, &failure) != DL_OK) {
+        bool is_later = !entry.is_gone && entry.kind != SY_ENTRY_REFUSED && entry.written_ns > rollback->checkpoint_ns;
+        if (is_later && entry.kind == SY_ENTRY_FILE && fnmatch("revisions/*.json", entry.name, 0) == 0) {
+            rc = sy_folder_remove(&folder, entry, 0, err); /* That code has no part in the model any more. */
+        } else if (is_later && sy_area_of(entry.name) == SY_AREA_RESULTS &&
+                   take_back(&folder, entry, reason, &failure) != DL_OK) {
             fprintf(rollback->warnings, "warning: %s stays, although %s: %s\n", entry.name, reason, failure.text);
         }
     }

@@ -170,7 +170,7 @@ static bool parse_line(char *line, struct sy_entry *out)
     sy_artifact_printable(fields[9], out->reason, sizeof out->reason);
     sy_artifact_printable(fields[10], out->name, sizeof out->name);
     return out->kind == SY_ENTRY_REFUSED ||
-           (sy_artifact_area(fields[10], &area, NULL) == DL_OK && area != SY_AREA_TRAINING);
+           (sy_artifact_area(fields[10], &area, NULL) == DL_OK && sy_area_is_indexed(area));
 }
 
 bool sy_entry_parse_next(char **text, struct sy_entry *out)

@@ -4,8 +4,8 @@
 #include <stdio.h>
 #include <string.h>
 
-const char *const sy_area_names[SY_AREA_COUNT] = {DL_ARTIFACTS_RESULTS, "replaced", DL_ARTIFACTS_LOGS,
-                                                  DL_ARTIFACTS_CRASHES, "training"};
+const char *const sy_area_names[SY_AREA_COUNT] = {
+    DL_ARTIFACTS_RESULTS, "replaced", DL_ARTIFACTS_LOGS, DL_ARTIFACTS_CRASHES, "revisions", "training", "cache"};
 
 static bool is_control(char character)
 {

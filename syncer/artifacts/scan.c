@@ -269,7 +269,7 @@ void sy_folder_scan(struct sy_folder *folder)
     char path[PATH_MAX];
     struct scan scan = {.folder = folder};
     unsigned partial = 0;
-    for (enum sy_area area = 0; area < SY_AREA_TRAINING; area++) {
+    for (enum sy_area area = 0; sy_area_is_indexed(area); area++) {
         scan.files = 0;
         scan.is_partial = false;
         sy_artifacts_walk(area == SY_AREA_RESULTS ? folder->results

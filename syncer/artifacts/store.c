@@ -87,12 +87,12 @@ static enum dl_rc read_chunk(const char *path, const struct sy_artifact_request 
 static enum dl_rc list(const struct sy_folder *folder, enum sy_area area, struct dl_buf *response, struct dl_err *err)
 {
     SY_AUTO_ARTIFACTS files = {0};
-    enum dl_rc rc = area == SY_AREA_TRAINING ? sy_artifacts_list(folder->path, 1u << area, &files, err) : DL_OK;
+    enum dl_rc rc = sy_area_is_indexed(area) ? DL_OK : sy_artifacts_list(folder->path, 1u << area, &files, err);
     for (uint32_t i = 0; i < files.count; i++) {
         const struct sy_artifact *item = &files.items[i];
         dl_buf_printf(response, "%" PRIu64 " %" PRIu64 " %s\n", item->version, item->size, item->name);
     }
-    for (uint32_t i = 0; area != SY_AREA_TRAINING && i < folder->index.count; i++) {
+    for (uint32_t i = 0; sy_area_is_indexed(area) && i < folder->index.count; i++) {
         const struct sy_entry *entry = &folder->index.entries[i];
         if (sy_entry_is_file(entry) && sy_area_of(entry->name) == area) {
             dl_buf_printf(response, "%" PRIu64 " %" PRIu64 " %s\n", entry->version, entry->size, entry->name);
@@ -146,7 +146,7 @@ static enum dl_rc carry_out(struct sy_folder *folder, enum sy_area area, const s
                           : dl_err_set(err, DL_EGONE, "the file was replaced or removed");
     case SY_ARTIFACT_WRITE: return sy_artifacts_write(folder, area, request, response, err);
     case SY_ARTIFACT_REMOVE:
-        return area != SY_AREA_TRAINING ? sy_artifacts_remove(folder, request, "", err)
+        return sy_area_is_indexed(area) ? sy_artifacts_remove(folder, request, "", err)
                : is_current             ? sy_artifact_remove(folder->path, path, err)
                                         : DL_OK;
     case SY_ARTIFACT_INDEX: send_index(folder, request, response); break;
@@ -175,7 +175,7 @@ enum dl_rc sy_artifacts_execute(struct sy_folder *folder, const struct sy_artifa
     enum sy_area area;
     struct dl_err unsaved;
     enum dl_rc rc = find_area(request, &area, err);
-    if (rc != DL_OK || area == SY_AREA_TRAINING) { /* The optimizer state has no index. */
+    if (rc != DL_OK || !sy_area_is_indexed(area)) {
         return rc == DL_OK ? carry_out(folder, area, request, response, err) : rc;
     }
     uint64_t session = folder->session;

@@ -11,6 +11,7 @@
 #include "common/os/atomic_file.h"
 #include "common/os/file.h"
 #include "common/os/folder.h"
+#include "syncer/artifacts/cache.h"
 #include "syncer/artifacts/store.h"
 
 #define UPLOADS ".uploads"
@@ -31,7 +32,7 @@ void sy_artifacts_sweep(const char *folder)
     DL_AUTO_DIR DIR *uploads = opendir(dl_path_join(folder, UPLOADS, path));
     for (const struct dirent *entry; uploads != NULL && (entry = readdir(uploads)) != NULL;) {
         struct stat file;
-        if (entry->d_name[0] != '.' && fstatat(dirfd(uploads), entry->d_name, &file, 0) == 0 &&
+        if (entry->d_name[0] != '.' && fstatat(dirfd(uploads), entry->d_name, &file, AT_SYMLINK_NOFOLLOW) == 0 &&
             dl_wall_ns() / DL_NS_PER_SECOND - file.st_mtim.tv_sec > ABANDONED_SECONDS &&
             unlinkat(dirfd(uploads), entry->d_name, 0) != 0) {
             dl_folder_remove(dl_path_join(path, entry->d_name, batch));
@@ -45,6 +46,7 @@ static uint64_t limit_of(enum sy_area area, uint64_t parameters)
     return area == SY_AREA_RESULTS    ? DL_ARTIFACTS_RESULTS_BYTES + model
            : area == SY_AREA_REPLACED ? DL_ARTIFACTS_REPLACED_BYTES + model
            : area == SY_AREA_TRAINING ? INT64_MAX
+           : area == SY_AREA_CACHE    ? DL_ARTIFACTS_CACHE_BYTES
                                       : DL_ARTIFACTS_LOG_BYTES;
 }
 
@@ -84,11 +86,15 @@ static enum dl_rc check_limits(const struct sy_index *index, enum sy_area area,
     return DL_OK;
 }
 
-/* What was set aside gives way to a current result, but only if that is enough. */
+/* The cache gives way to all other areas, and what was set aside to a current result, but only if that is enough. */
 static enum dl_rc make_room(struct sy_folder *folder, enum sy_area area, uint64_t bytes, uint64_t reserve,
                             struct dl_err *err)
 {
     uint64_t room = sy_artifacts_room(folder->path, reserve), lacking = dl_left_after(bytes, room);
+    if (lacking > 0 && area != SY_AREA_CACHE && sy_cache_bytes(folder->path) > 0) {
+        enum dl_rc rc = sy_cache_shrink(folder->path, 0, err);
+        return rc == DL_OK ? make_room(folder, area, bytes, reserve, err) : rc;
+    }
     uint64_t spare = area == SY_AREA_RESULTS && room > 0 ? folder->index.bytes[SY_AREA_REPLACED] : 0;
     if (lacking > spare) {
         return dl_err_set(err, DL_EFULL,
@@ -209,7 +215,7 @@ static enum dl_rc commit(struct sy_folder *folder, enum sy_area area, const stru
     return rc == DL_OK && area != SY_AREA_RESULTS ? evict(folder, area, limit_of(area, 0), request->name, err) : rc;
 }
 
-static enum dl_rc commit_training(const char *folder, const char *name, const char *upload, struct dl_err *err)
+static enum dl_rc commit_unindexed(const char *folder, const char *name, const char *upload, struct dl_err *err)
 {
     char path[PATH_MAX];
     enum dl_rc rc = sy_artifact_make_path(folder, name, path, err);
@@ -355,6 +361,22 @@ enum dl_rc sy_artifacts_commit(struct sy_folder *folder, const struct sy_artifac
 
 /* --- chunks --- */
 
+/* The first learners of a job all build the same archives. One uploads, and a link leads to its file meanwhile. */
+static enum dl_rc take_turn(const struct sy_folder *folder, const char *name, const char *upload, struct dl_err *err)
+{
+    char within[sizeof UPLOADS + 32], link[PATH_MAX];
+    struct stat theirs, ours;
+    snprintf(within, sizeof within, UPLOADS "/turn-%016" PRIx64, dl_hash64(name, strlen(name), 0));
+    if (stat(dl_path_join(folder->path, within, link), &theirs) == 0) {
+        bool is_ours = stat(upload, &ours) == 0 && ours.st_ino == theirs.st_ino;
+        return is_ours ? DL_OK : dl_err_set(err, DL_EGONE, "another pod is storing it");
+    }
+    unlink(link);
+    return symlink(strrchr(upload, '/') + 1, link) == 0
+               ? DL_OK
+               : dl_err_errno(err, dl_file_rc(errno), errno, "linking %s", link);
+}
+
 enum dl_rc sy_artifacts_write(struct sy_folder *folder, enum sy_area area, const struct sy_artifact_request *request,
                               struct dl_buf *response, struct dl_err *err)
 {
@@ -367,7 +389,9 @@ enum dl_rc sy_artifacts_write(struct sy_folder *folder, enum sy_area area, const
     const struct sy_entry *slot = sy_index_slot(&folder->index, SY_ENTRY_FILE, request->name);
     /* Large files of training state have unique names, so an existing one means that its last chunk is repeated. */
     sy_folder_path(folder, request->name, path);
-    bool is_stored = area == SY_AREA_TRAINING && is_last && !is_first && sy_artifact_version_at(path) != 0;
+    bool keeps_first = area == SY_AREA_REVISIONS || area == SY_AREA_CACHE;
+    bool is_stored =
+        (keeps_first || (area == SY_AREA_TRAINING && is_last && !is_first)) && sy_artifact_version_at(path) != 0;
     snprintf(name, sizeof name, UPLOADS "/%016" PRIx64, request->upload);
     enum dl_rc rc = sy_artifact_make_path(folder->path, name, upload, err);
     if (request->batch != 0) { /* The time of its folder keeps the batch from being swept. */
@@ -380,13 +404,17 @@ enum dl_rc sy_artifacts_write(struct sy_folder *folder, enum sy_area area, const
     }
     if (rc == DL_OK && !is_stored) {
         rc = is_first ? check_limits(&folder->index, area, request, err) : DL_OK;
+        if (rc == DL_OK && is_first && area == SY_AREA_CACHE) {
+            rc = take_turn(folder, request->name, upload, err);
+            rc = rc == DL_OK ? sy_cache_shrink(folder->path, DL_ARTIFACTS_CACHE_BYTES - request->size, err) : rc;
+        }
         uint64_t needed = request->size - (is_first ? 0 : request->offset);
         rc = rc == DL_OK ? make_room(folder, area, needed, request->reserve, err) : rc;
         rc = rc == DL_OK ? append_chunk(folder, upload, request, err) : rc;
     }
     if (rc == DL_OK && !is_stored && is_last && request->batch == 0) {
-        rc = area == SY_AREA_TRAINING ? commit_training(folder->path, request->name, upload, err)
-                                      : commit(folder, area, request, upload, err);
+        rc = sy_area_is_indexed(area) ? commit(folder, area, request, upload, err)
+                                      : commit_unindexed(folder->path, request->name, upload, err);
     }
     if (rc != DL_OK) {
         unlink(upload);

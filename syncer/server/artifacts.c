@@ -9,6 +9,7 @@
 #include "common/os/folder.h"
 #include "common/sizing.h"
 #include "common/text/utf8.h"
+#include "syncer/artifacts/cache.h"
 #include "syncer/artifacts/keeper.h"
 #include "syncer/artifacts/lead.h"
 #include "syncer/artifacts/queue.h"
@@ -22,6 +23,7 @@
 #define OPTIMIZERS "training/optimizers-"
 #define CALL_SECONDS 120
 #define SENDING_BYTES_MAX (DL_SERVE_BYTES_MAX / 4)
+#define INSTALLING_NS (15 * DL_NS_PER_SECOND) /* A pod repeats its word three times as often. */
 #define STUCK_NS (2 * DL_NS_PER_SECOND)
 
 struct sy_artifacts {
@@ -29,8 +31,9 @@ struct sy_artifacts {
     struct sy_keeper keeper;
     struct sy_lead lead;
     char refusal[DL_ERR_TEXT_MAX];
-    int64_t had_room_ns; /* When another response could last be taken. */
-    size_t stuck_bytes;  /* Unsent responses that are no longer waited for. */
+    int64_t installing_until_ns[DL_SPEC_LEARNERS_MAX]; /* By learner. */
+    int64_t had_room_ns;                               /* When another response could last be taken. */
+    size_t stuck_bytes;                                /* Unsent responses that are no longer waited for. */
 };
 
 enum dl_rc sy_artifacts_open(struct sy_server *server, void (*wake)(void *), struct dl_err *err)
@@ -171,8 +174,13 @@ struct dl_keeping sy_artifacts_keeping(const struct sy_server *server)
     if (server->artifacts == NULL) {
         return (struct dl_keeping){.known = false};
     }
-    return sy_keeper_view(&server->artifacts->keeper, sy_artifacts_room(server->options->state_dir, reserve_of(server)),
-                          dl_now_ns());
+    char folder[PATH_MAX];
+    const struct sy_keeper *keeper = &server->artifacts->keeper;
+    uint64_t room = sy_artifacts_room(server->options->state_dir, reserve_of(server));
+    if (sy_keeper_view(keeper, room, dl_now_ns()).phase == DL_KEEPING_NO_ROOM) {
+        room += sy_cache_bytes(dl_path_join(server->options->state_dir, DL_ARTIFACTS_FOLDER, folder));
+    }
+    return sy_keeper_view(keeper, room, dl_now_ns());
 }
 
 const char *sy_artifacts_warning(const struct sy_server *server)
@@ -181,6 +189,29 @@ const char *sy_artifacts_warning(const struct sy_server *server)
         return DL_WARNING_STORAGE "a stop would lose the optimizer state, because " DL_NO_ROOM_FOR_STATE;
     }
     return server->artifacts != NULL ? server->artifacts->refusal : "";
+}
+
+/* --- learners that have not joined yet --- */
+
+static const char *note_installing(struct sy_artifacts *artifacts, struct lws *wsi, uint32_t learner)
+{
+    if (learner < DL_SPEC_LEARNERS_MAX) {
+        bool is_done = sy_number_argument(wsi, "done=", 1) == 1;
+        artifacts->installing_until_ns[learner] = is_done ? 0 : dl_now_ns() + INSTALLING_NS;
+    }
+    return "noted";
+}
+
+void sy_artifacts_list_installing(const struct sy_server *server, char *out, size_t size)
+{
+    size_t used = 0;
+    out[0] = 0;
+    for (uint32_t id = 0; server->artifacts != NULL && id < DL_SPEC_LEARNERS_MAX && used + sizeof " 9999 " < size;
+         id++) {
+        if (server->now_ns < server->artifacts->installing_until_ns[id]) {
+            used += (size_t)snprintf(out + used, size - used, " %u ", id) - 1;
+        }
+    }
 }
 
 /* --- files --- */
@@ -242,6 +273,7 @@ static void dispatch(struct sy_server *server, const char *verb, const struct dl
     }
     const char *text = from->holder != DL_HOLDER_LEARNER ? NULL
                        : strcmp(verb, "lead") == 0       ? tell_lead(&server->artifacts->lead, call->wsi)
+                       : strcmp(verb, "installing") == 0 ? note_installing(server->artifacts, call->wsi, from->id)
                                                          : tell_keeper(server, call->wsi, verb, from->id);
     respond(call, text != NULL ? HTTP_STATUS_OK : HTTP_STATUS_BAD_REQUEST, text != NULL ? text : "unknown request");
 }

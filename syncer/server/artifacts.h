@@ -33,6 +33,7 @@ void sy_artifacts_take_results(struct sy_server *server);
 void sy_artifacts_ask_keeper(struct sy_server *server, uint32_t learner);
 enum dl_keeping_phase sy_artifacts_keeping_phase(const struct sy_server *server); /* Does not look for room. */
 struct dl_keeping sy_artifacts_keeping(const struct sy_server *server);
+void sy_artifacts_list_installing(const struct sy_server *server, char *out, size_t size); /* As in dl_job_status. */
 /* Returns the warning for /status, or "". */
 const char *sy_artifacts_warning(const struct sy_server *server);
 

@@ -300,6 +300,7 @@ bool sy_status_gather(const struct sy_server *server, struct dl_job_status *stat
     *status = numbers_of(server, &view);
     SET_TEXT(status->job, server->spec->name);
     SET_TEXT(status->version, DL_VERSION);
+    sy_artifacts_list_installing(server, status->installing, sizeof status->installing);
     SET_TEXT(status->message, view.message);
     status->warning_code = write_warning(server, &view, status->warning);
     SET_TEXT(status->model_warning, view.model_warning);

@@ -291,13 +291,20 @@ static void test_view_round_trips_as_json(void)
     free(second);
     static const char shard[] =
         "{\"job\":\"j\",\"phase\":\"Training\",\"tokens\":5,\"tokenBudget\":10,\"connected\":1,\"learners\":["
-        "{\"learner\":0,\"uid\":\"new\",\"admission\":2,\"state\":\"connected\",\"tokensPerSecond\":9},"
+        "{\"learner\":0,\"uid\":\"new\",\"admission\":2,\"state\":\"connected\",\"step\":1,\"tokensPerSecond\":9},"
         "{\"learner\":0,\"uid\":\"old\",\"admission\":1,\"state\":\"lost\"}]}";
     CU_ASSERT_EQUAL_FATAL(op_view_from_json(again, shard, sizeof shard - 1, NULL), DL_OK);
     CU_ASSERT_EQUAL(again->learner_count, 1);
     CU_ASSERT_EQUAL(again->learners[0].restarts, 1);
     CU_ASSERT_STRING_EQUAL(again->learners[0].state, "connected");
     CU_ASSERT_EQUAL(again->progress, 0.5);
+    op_view_set_starting(again, 4, "pulling");
+    op_view_set_starting(again, 2, "installing");
+    op_view_set_starting(again, 0, "loading");
+    CU_ASSERT(again->learner_count == 3 && again->learners[1].learner == 2 && again->learners[0].step == 0);
+    CU_ASSERT_STRING_EQUAL(again->learners[2].state, "pulling");
+    CU_ASSERT_STRING_EQUAL(op_view_joining_state(&(struct dl_learner_status){.download = 0.5}), "joining");
+    CU_ASSERT_STRING_EQUAL(op_view_joining_state(&(struct dl_learner_status){.download = 1}), "first step");
     op_view_free(view);
     op_view_free(again);
 }

@@ -42,6 +42,12 @@ static const char folder_source[] = {
 static const char working_folder_source[] = {
 #embed "worker/python/diloco/_core/working_folder.py" suffix(, 0)
 };
+static const char archives_source[] = {
+#embed "worker/python/diloco/_core/archives.py" suffix(, 0)
+};
+static const char warm_start_source[] = {
+#embed "worker/python/diloco/_core/warm_start.py" suffix(, 0)
+};
 static const char uploader_source[] = {
 #embed "worker/python/diloco/_core/uploader.py" suffix(, 0)
 };
@@ -119,6 +125,8 @@ static bool prepare_folder(struct recorder *recorder)
            write_file(files, "diloco_agent/results_plan.py", plan_source) &&
            write_file(files, "diloco_agent/working_folder.py", working_folder_source) &&
            write_file(files, "diloco_agent/results_folder.py", folder_source) &&
+           write_file(files, "diloco_agent/archives.py", archives_source) &&
+           write_file(files, "diloco_agent/warm_start.py", warm_start_source) &&
            write_file(files, "diloco_agent/uploader.py", uploader_source);
 }
 
@@ -248,6 +256,32 @@ static void offer_results(const struct recorder *recorder)
     }
 }
 
+static void set_cache(const char *variable, const char *parent, const char *name)
+{
+    char path[PATH_MAX];
+    snprintf(path, sizeof path, "%s/%s", parent, name);
+    setenv(variable, path, 0);
+}
+
+/* The caches hold absolute paths, so all pods of a program have them in the same place (warm_start.py). */
+static void offer_caches(const struct recorder *recorder)
+{
+    char parent[PATH_MAX / 2 + 64];
+    const char *program = getenv(DL_ENV_PROGRAM);
+    if (program == NULL) {
+        return;
+    }
+    setenv(DL_AGENT_FOLDER, recorder->folder, 1);
+    snprintf(parent, sizeof parent, "%.*s/diloco-cache-%.32s", (int)(strrchr(recorder->folder, '/') - recorder->folder),
+             recorder->folder, program);
+    if (getenv("TORCHINDUCTOR_CACHE_DIR") == NULL) { /* By default, Inductor keeps Triton's cache within its own. */
+        set_cache("TRITON_CACHE_DIR", parent, "triton");
+    }
+    set_cache("TORCHINDUCTOR_CACHE_DIR", parent, "inductor");
+    set_cache("JAX_COMPILATION_CACHE_DIR", parent, "jax");
+    setenv("JAX_PERSISTENT_CACHE_MIN_COMPILE_TIME_SECS", "0", 0); /* The exchange has hundreds of small programs. */
+}
+
 /* The parent keeps both ends of every pipe, so it never sees a hangup or a SIGPIPE on them. */
 void record(const char *program, int signals)
 {
@@ -263,6 +297,7 @@ void record(const char *program, int signals)
         return;
     }
     offer_results(&recorder);
+    offer_caches(&recorder);
     if (!start_uploader(&recorder, program, code[0], errors[1])) {
         give_up(&recorder, "this container has no python3 in its PATH");
         return;

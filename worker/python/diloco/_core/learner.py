@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from . import library
+from . import library, provenance
 from .audit import Audit
 from .checks import Checks, Data
 from .epoch_length import SLACK_OF_JOB
@@ -167,6 +167,7 @@ class BaseLearner(BaseMember):
             self._positions += used
         self._await_device(lambda: bool(self._link.call("will_wait")))
         result = self._link.call("step", tokens, loss, self.info)
+        provenance.note_step(self.info)
         has_notice = self._notice.is_heeded if self.ranks.size > 1 else self._notice.came
         if result == library.CONTINUE and (has_notice or self._state.should_leave):
             seconds = self._notice.flush_seconds if has_notice else PLANNED_FLUSH_SECONDS

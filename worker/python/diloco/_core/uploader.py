@@ -7,6 +7,7 @@ written after training. Its arguments are the pod's folder and the name of the c
     logs/         the output of each start of the container
     held.json     what the pod knows of the stored results (results_plan.py)
     ready         exists once the stored results are here, or says why they cannot be
+    revision.json, offers/, cache.fetched   see warm_start.py
     signs/        the files by which results.py asks for more, and gets the answer:
       partial       exists while the large results are not here
       wanted        asks for them
@@ -35,6 +36,7 @@ from . import working_folder
 from .artifacts import Client, RefusedError, UnsupportedError
 from .results_folder import Results, replace_text, stamp_of
 from .results_plan import Stamp, Urgency
+from .warm_start import WarmStart
 
 LOG_BYTES = 128 << 10
 SMALL_BYTES = 1 << 30  # Every pod starts with so much of the results. It gets the rest only if it needs them.
@@ -227,7 +229,10 @@ class Pod:
 def main() -> None:
     with contextlib.suppress(OSError, ValueError):  # A snapshot keeps its large files open.
         resource.setrlimit(resource.RLIMIT_NOFILE, resource.getrlimit(resource.RLIMIT_NOFILE)[1:] * 2)
+    warm_start = WarmStart.begin(Path(sys.argv[1]))
     pod, pause = Pod(Path(sys.argv[1]), sys.argv[2]), 0.0
     while not select.select([sys.stdin], [], [], pause)[0]:
         pause = pod.turn()
     pod.end()
+    if warm_start:
+        warm_start.end(has_failed=pod.code not in (0, 143))
