@@ -64,6 +64,7 @@ int op_finish_code(const struct op_supervisor *s)
     case OP_REASON_EVALUATOR_NEEDS_ROOM:
     case OP_REASON_OTHER_JOB_NEEDS_QUOTA:
     case OP_REASON_NOTHING_TO_EVALUATE:
+    case OP_REASON_IMAGE_DIFFERS:
     case OP_REASON_SYNCER_AWAY:
     case OP_REASON_SCRIPT_FAILED:
     case OP_REASON_EXPORT_FAILED:

@@ -4,7 +4,7 @@
 images:
   registry: ""        # e.g. registry.example.com/ml; empty: the images must already be on every node
   tag: ""             # empty: the chart's appVersion
-  pullPolicy: IfNotPresent
+  pullPolicy: IfNotPresent  # for the three images below, and not for your learners' images
   pullSecrets: []     # like imagePullSecrets, but for the operator's pods only
   operator: {repository: diloco-operator, digest: ""}
   syncer: {repository: diloco-syncer, digest: ""}

@@ -7,6 +7,7 @@
 #include "common/agent.h"
 #include "common/mem.h"
 #include "operator/controller/deletion.h"
+#include "operator/controller/images.h"
 #include "operator/controller/progress.h"
 #include "operator/controller/request.h"
 #include "operator/controller/workers.h"
@@ -58,7 +59,8 @@ static bool can_stay(const struct turn *t, const struct op_held_pod *held)
     uint32_t pool = op_wanted_pool_index(&t->job->wanted, pod->pool);
     return pod->has_agent && pod->is_up && held->deleted_ns == 0 && !held->orders.has_failed &&
            op_agent_answers(&held->agent) && pod->template_digest == t->job->pool_digests[pool] &&
-           !op_workers_is_edited(t->job, pod) && op_pod_keeps_node(pod, op_map_get(&t->c->cache->nodes, pod->node));
+           !op_workers_is_edited(t->job, pod) && !op_images_differs(t, pod) &&
+           op_pod_keeps_node(pod, op_map_get(&t->c->cache->nodes, pod->node));
 }
 
 static bool stays(const struct turn *t, const struct op_held_pod *held)

@@ -40,6 +40,7 @@ struct whole_job { /* One allocation holds a job and the state of its modules. *
     struct op_job_shape shape;
     struct op_job_sizing sizing;
     struct op_job_proven proven;
+    struct op_pins images;
     struct op_job_token token;
     struct op_job_progress progress;
     struct op_job_resize resize;
@@ -237,6 +238,7 @@ static struct op_job *job_new(struct op_controller *c, const struct op_object *o
                            .shape = &whole->shape,
                            .sizing = &whole->sizing,
                            .proven = &whole->proven,
+                           .images = &whole->images,
                            .token = &whole->token,
                            .progress = &whole->progress,
                            .resize = &whole->resize,

@@ -68,6 +68,7 @@ struct op_job {
     struct op_job_shape *shape;
     struct op_job_sizing *sizing;
     struct op_job_proven *proven;
+    struct op_pins *images; /* images.c */
     struct op_job_token *token;
     struct op_job_progress *progress;
     struct op_job_resize *resize;

@@ -147,6 +147,7 @@ static void describe_pool(const struct op_controller *c, struct op_job *job, con
     } else {
         struct op_render render = {.spec = &earlier, .job_uid = job->uid, .options = &c->options.render};
         proven->pool_digests[pool] = op_pool_digest(&render, pool);
+        proven->template_digests[pool] = op_template_revision(&earlier, pool);
         proven->schedulers[pool] = template->pool.gang.scheduler;
         proven->evaluator_revision =
             pool == 0 ? op_pod_revision(&earlier, OP_EVALUATOR, 0) : proven->evaluator_revision;

@@ -26,6 +26,7 @@ struct op_job_proven {
     uint32_t count;
     /* As their namesakes in op_job, for pools whose proven template is not the current one. */
     uint64_t pool_digests[OP_POOL_NONE + 1], revisions[OP_POOL_NONE + 1], evaluator_revision;
+    uint64_t template_digests[DL_SPEC_POOLS_MAX]; /* As op_wanted_pool.template. */
     enum dl_gang_scheduler schedulers[OP_POOL_NONE + 1];
     uint64_t programs[DL_SPEC_POOLS_MAX]; /* Digests of the current templates' image, command and arguments. */
     uint64_t acceptance;                  /* A digest of the job's annotation; 0: it has none. */

@@ -16,6 +16,7 @@
 #include "operator/controller/ends.h"
 #include "operator/controller/export.h"
 #include "operator/controller/expose.h"
+#include "operator/controller/images.h"
 #include "operator/controller/intake.h"
 #include "operator/controller/job.h"
 #include "operator/controller/life.h"
@@ -95,6 +96,8 @@ static uint32_t observe(const struct turn *t, struct op_instance *instances)
         if (t->job->spec_problem.kind == OP_PROBLEM_NONE) { /* These need the planner, and lead to replacements. */
             op_pods_limit_start(t, held, instance);
             op_ends_observe(t, held, instance);
+            op_images_observe(t, pod, instance);
+            instance->has_other_image = op_images_differs(t, pod);
         }
         if (context.learner != NULL) {
             op_agent_see_step(&held->agent, instance->step, t->now_ns);
@@ -324,6 +327,7 @@ static void turn_of_job(struct turn *t)
     op_owned_keep(t);
     op_admission_check(t, op_turn_count_syncers(t));
     op_expose_check_route(t);
+    op_images_follow(t);
     op_pods_carry_out(t);
     op_agents_keep(t);
     op_spares_keep(t);

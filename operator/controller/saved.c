@@ -29,6 +29,7 @@ char *op_saved_write(const struct op_job *job, bool is_over)
     dl_record_put(&op_job_record_proven_table, &job->record, DL_FORM_JOB, &out);
     op_proven_save(job, &out);
     dl_json_object_end(&out);
+    op_pins_save(job->images, &out);
     op_sizing_save(job, &out);
     op_owned_save(job, &out);
     op_failover_save(job->failover_core, &out);
@@ -64,6 +65,7 @@ void op_saved_load(const struct op_controller *c, struct op_job *job, const cJSO
         lasting->setup.stage = OP_SETUP_OPEN;
     }
     op_proven_init(job, proven);
+    op_pins_restore(job->images, saved);
     op_sizing_restore(c, job, saved);
     op_owned_restore(job, saved);
     op_failover_restore(job->failover_core, saved, job->life->reported_rounds);

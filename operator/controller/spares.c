@@ -13,6 +13,7 @@
 #include "operator/controller/cache.h"
 #include "operator/controller/context.h"
 #include "operator/controller/deletion.h"
+#include "operator/controller/images.h"
 #include "operator/controller/request.h"
 #include "operator/controller/sizing.h"
 #include "operator/controller/workers.h"
@@ -183,6 +184,7 @@ static bool create_spare(struct turn *t, const struct op_pod_id *pod, uint32_t p
         return false;
     }
     struct op_render render = op_workers_render(t, true, avoided);
+    render.image = op_images_find(t, op_template_revision(render.spec, pool));
     if (op_render_pod(&render, pod, pool, &text, &err) != DL_OK) {
         op_problem_set(&t->job->pod_problem, OP_PROBLEM_INVALID_SPEC, "%s", err.text);
         return false;

@@ -8,6 +8,7 @@
 #include "common/mem.h"
 #include "operator/controller/cache.h"
 #include "operator/controller/context.h"
+#include "operator/controller/images.h"
 #include "operator/controller/job.h"
 #include "operator/controller/neighbors.h"
 #include "operator/controller/proven.h"
@@ -242,6 +243,7 @@ bool op_start_pod(struct turn *t, const struct op_change *change, const struct o
         struct op_render render = op_workers_render(t, change->avoids_nodes, avoided);
         render.spec = op_proven_spec(t, change, &room);
         render.kept_node = render.options->platform != OP_PLATFORM_AUTOPILOT ? op_spares_kept_node(t, pod) : NULL;
+        render.image = op_images_find(t, op_template_revision(render.spec, pool));
         render.first_kept = first_kept;
         render.needs_new_node = change->needs_new_node;
         render.leaves_zone = change->leaves_zone;

@@ -48,9 +48,11 @@
 #define OP_ANNOTATION_ORDER "diloco.dev/order"          /* On a pod with an agent: see common/agent.h. */
 #define OP_ANNOTATION_ASSIGNED "diloco.dev/assigned-at" /* When such a pod moved to its incarnation. */
 #define OP_ANNOTATION_TOKEN "diloco.dev/token-generation"
-#define OP_COMPONENT_EXPORT "export" /* See export_pod.h. */
-#define OP_ROLE_SPARE "spare"        /* See controller/spares.c. */
-#define OP_DATA_PATH "/data"         /* Relative paths of training.data.paths are seen from here. */
+#define OP_ANNOTATION_UNPINNED "diloco.dev/unpinned-template" /* On a pod that names its image by a tag: image.h. */
+#define OP_ANNOTATION_IMAGE "diloco.dev/image-digest"         /* What that tag has meant on its node. */
+#define OP_COMPONENT_EXPORT "export"                          /* See export_pod.h. */
+#define OP_ROLE_SPARE "spare"                                 /* See controller/spares.c. */
+#define OP_DATA_PATH "/data" /* Relative paths of training.data.paths are seen from here. */
 #define OP_APP_NAME "diloco"
 #define OP_MANAGER "diloco-operator"
 

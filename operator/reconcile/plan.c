@@ -57,6 +57,7 @@ static const char *const reason_names[OP_REASON_COUNT] = {
     "NothingToEvaluate",
     "ScriptFailed",
     "ExportFailed",
+    "ImageDiffers",
 };
 const char *const op_edit_work_names[] = {"none", "merged", "rolledBack", NULL};
 const char *const op_halt_names[] = {"none", "invalid", "fails", "absent", "refused", "loss", NULL};

@@ -48,7 +48,7 @@
  *                reported, and later restarted (plan_join.c).
  *   Templates    An instance that has never run is replaced when its template changes. In a job that rolls, one learner
  *                tries the new template while all other starts use the pool's proven one (plan_trial.h). If it passes,
- *                the others follow a few at a time (plan_rollout.c).
+ *                the others follow a few at a time (plan_rollout.c). An instance with another image is replaced.
  *   State        The last learner with the job's training state is not stopped on purpose before a successor or the
  *                syncers have confirmed that they have it (plan_keeping.h).
  *   Quota        While a syncer lacks quota nothing else starts, and the other pods are withdrawn one at a time, in the
@@ -149,6 +149,7 @@ struct op_instance {
     const char *node;         /* Borrowed; NULL: none. For an ended gang, the node of the pod that failed first. */
     bool avoids_nodes;        /* It was started with some nodes excluded. */
     bool is_outdated;         /* It has never run, and its template has changed since it was created. */
+    bool has_other_image;     /* Its tag has given it another image than the one that its template has trained with. */
     bool is_edited;           /* An edit of the job has changed what it would be created from. */
     bool has_proven_template; /* With `is_edited`: it was created from its pool's proven template. */
     bool has_start_error;     /* With OP_END_STUCK: the kubelet reported an error, so it was not merely slow. */
@@ -407,6 +408,7 @@ enum op_reason {
     OP_REASON_NOTHING_TO_EVALUATE,
     OP_REASON_SCRIPT_FAILED, /* Training is complete, but the main learner's script did not finish. */
     OP_REASON_EXPORT_FAILED, /* Only `diloco run` ends so. The operator keeps trying. */
+    OP_REASON_IMAGE_DIFFERS,
     OP_REASON_COUNT
 };
 const char *op_reason_name(enum op_reason reason); /* "ScaleDown", ...: for conditions and events. */

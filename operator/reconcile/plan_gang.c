@@ -137,6 +137,7 @@ static uint32_t join(const struct op_instance *first, uint32_t count, int64_t no
         sum.is_absent = sum.is_absent && pod->is_absent;
         sum.may_return = sum.may_return || pod->may_return;
         sum.is_outdated = sum.is_outdated || pod->is_outdated;
+        sum.has_other_image = sum.has_other_image || pod->has_other_image;
         sum.is_edited = sum.is_edited || pod->is_edited;
         sum.has_merged = sum.has_merged || pod->has_merged;
         sum.delivery = pod->connected ? pod->delivery : sum.delivery;

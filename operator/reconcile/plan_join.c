@@ -19,7 +19,7 @@
 
 void op_join_on_start(struct op_slot *slot)
 {
-    slot->join.has_joined = false;
+    slot->join.has_joined = slot->join.has_stepped = false;
     slot->join.absent_since_ns = slot->join.exited_since_ns = 0;
 }
 
@@ -56,6 +56,7 @@ bool op_planner_observe_join(struct op_planner *planner, struct op_slot *slot, c
 {
     if (instance->has_joined) {
         slot->join.has_joined = true;
+        slot->join.has_stepped = slot->join.has_stepped || instance->step > 0;
         op_join_forget(slot);
     }
     bool is_running = instance->state == OP_RUNNING && is_absent(planner, slot, instance);

@@ -195,6 +195,15 @@ static bool is_condemned(const struct op_planner *planner, const struct op_slot 
            (op_pool_awaits_trial(planner, current->pool) || !current->has_merged);
 }
 
+/* Whether the learner has yet to take a step, in a pool that has no earlier template to fall back to. */
+static bool has_nothing_to_lose(const struct op_planner *planner, const struct op_slot *slot)
+{
+    const struct op_instance *current = slot->seen.current;
+    return current->is_edited && current->is_watched && !slot->join.has_stepped &&
+           (slot->life.was_started_here || current->restarts > 0) && slot->life.pool != OP_POOL_NONE &&
+           !op_wanted_has_proven(planner->wanted, slot->life.pool);
+}
+
 void op_rollout_replace_idle(struct op_planner *planner, struct op_slot *slot)
 {
     if (!op_slot_is_staying(slot)) {
@@ -202,7 +211,8 @@ void op_rollout_replace_idle(struct op_planner *planner, struct op_slot *slot)
     }
     const struct op_instance *current = slot->seen.current;
     bool is_down = current->state != OP_RUNNING && (!slot->join.has_joined || current->restarts > 1);
-    bool is_idle = is_down || (slot->life.is_new && has_lasted(planner, slot->join.absent_since_ns));
+    bool is_idle = is_down || has_nothing_to_lose(planner, slot) ||
+                   (slot->life.is_new && has_lasted(planner, slot->join.absent_since_ns));
     bool goes = current->is_outdated;
     if (slot->kind == OP_EVALUATOR) {
         goes = goes || current->is_edited;
@@ -212,6 +222,8 @@ void op_rollout_replace_idle(struct op_planner *planner, struct op_slot *slot)
     }
     if (goes) {
         (void)op_planner_withdraw(planner, slot, OP_REASON_TEMPLATE_CHANGED);
+    } else if (current->has_other_image) {
+        (void)op_planner_withdraw(planner, slot, OP_REASON_IMAGE_DIFFERS);
     } else if (slot->kind == OP_LEARNER && is_condemned(planner, slot)) {
         (void)op_planner_hand_over(planner, slot, OP_REASON_TEMPLATE_CHANGED);
     }

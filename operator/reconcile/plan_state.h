@@ -59,6 +59,7 @@ struct op_slot_backoff {
 
 struct op_slot_join {
     bool has_joined;                          /* The syncers have listed the newest incarnation. */
+    bool has_stepped;                         /* They have seen it take a step. */
     int64_t absent_since_ns, exited_since_ns; /* Since when it has run, or been over, without that; 0: it has not. */
     uint32_t absent_exits, absent_restarts;   /* Incarnations in a row that ended, or were stopped, without it. */
 };

@@ -379,6 +379,20 @@ static void read_agent(const cJSON *object, struct op_pod *out)
     out->since_ns = DL_MAX(out->since_ns, assigned_ns);
 }
 
+static void read_image(const cJSON *object, struct op_pod *out)
+{
+    const cJSON *annotations = dl_json_member(dl_json_member(object, "metadata"), "annotations"), *item, *own = NULL;
+    cJSON_ArrayForEach(item, dl_json_member(dl_json_member(object, "spec"), "containers"))
+    {
+        own = strcmp(text_of(item, "name"), op_kind_name(OP_LEARNER)) == 0 ? item : own;
+    }
+    out->image = op_image_read(own, container_status(dl_json_member(object, "status"), op_kind_name(OP_LEARNER)));
+    out->names_digest = strchr(text_of(own, "image"), '@') != NULL;
+    out->unpinned_template = strtoull(text_of(annotations, OP_ANNOTATION_UNPINNED), NULL, 16);
+    out->lacks_image_note = out->unpinned_template != 0 && out->image.origin != OP_IMAGE_UNKNOWN &&
+                            strcmp(text_of(annotations, OP_ANNOTATION_IMAGE), out->image.digest) != 0;
+}
+
 static bool read_pod(const cJSON *object, bool is_spare, struct op_pod *out)
 {
     *out = (struct op_pod){.is_spare = is_spare};
@@ -400,6 +414,7 @@ static bool read_pod(const cJSON *object, bool is_spare, struct op_pod *out)
     }
     op_pod_read_state(object, out);
     read_agent(object, out);
+    read_image(object, out);
     return true;
 }
 
@@ -497,6 +512,7 @@ bool op_node_read(const cJSON *object, struct op_node *out)
     }
     copy(out->mark, sizeof out->mark, text_of(labels, OP_LABEL_NODE));
     copy(out->zone, sizeof out->zone, text_of(labels, OP_LABEL_ZONE));
+    copy(out->architecture, sizeof out->architecture, text_of(labels, "kubernetes.io/arch"));
     copy(out->host, sizeof out->host, text_of(labels, "kubernetes.io/hostname"));
     out->is_terminating = out->is_vanishing = has_azure_notice(status);
     cJSON_ArrayForEach(item, dl_json_member(spec, "taints"))

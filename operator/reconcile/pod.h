@@ -11,6 +11,7 @@
 #include <stdint.h>
 
 #include "common/status/status.h"
+#include "operator/reconcile/image.h"
 #include "operator/reconcile/labels.h"
 #include "operator/reconcile/plan.h"
 
@@ -35,6 +36,10 @@ struct op_pod {
     /* Its incarnation, or that of the oldest pod that it works with: the syncers refuse a token once they have seen a
      * later one, and any pod may come to talk to them. */
     uint64_t token_generation;
+    struct op_image image;      /* What our container runs, or ran last. */
+    uint64_t unpinned_template; /* Its op_template_revision, if it names its image by a tag; otherwise 0. */
+    bool lacks_image_note;      /* It has yet to be told that image's digest. */
+    bool names_digest;
     uint32_t grace_seconds;
     char hostname[48];
     char uid[OP_POD_UID_MAX], job_uid[OP_POD_UID_MAX];
@@ -91,9 +96,10 @@ void op_pod_read_state(const cJSON *object, struct op_pod *out);
 
 struct op_node {
     char name[OP_NODE_NAME_MAX];
-    char mark[64];       /* Its value of OP_LABEL_NODE, or "". */
-    char host[64];       /* Its label kubernetes.io/hostname, or "". */
-    char zone[64];       /* Its value of OP_LABEL_ZONE, or "". */
+    char mark[64]; /* Its value of OP_LABEL_NODE, or "". */
+    char host[64]; /* Its label kubernetes.io/hostname, or "". */
+    char zone[64]; /* Its value of OP_LABEL_ZONE, or "". */
+    char architecture[OP_ARCHITECTURE_MAX];
     bool is_ready;       /* Its kubelet reports, and says so. */
     bool is_usable;      /* Ready, and pods may be placed there. */
     bool is_spot;        /* Labels of GKE, EKS, Karpenter or AKS say so. */

@@ -280,8 +280,10 @@ void op_problem_of_pod(const struct op_pod *pod, const struct op_pod_events *eve
     bool is_done = pod->has_ended && (pod->code == 0 || has_result) && is_backing_off;
     for (size_t i = 0; i < DL_COUNT_OF(waits) && !is_done; i++) {
         if (strcmp(pod->waiting, waits[i].waiting) == 0) {
-            op_problem_set(&found, waits[i].kind, "pod %s: %s: %s (%s)", name, pod->waiting, pod->message,
-                           advice_on(i, pod->message));
+            bool lacks_digest = waits[i].kind == OP_PROBLEM_IMAGE_PULL_FAILED && pod->names_digest;
+            op_problem_set(&found, waits[i].kind, "pod %s: %s: %s (%s%s)", name, pod->waiting, pod->message,
+                           advice_on(i, pod->message),
+                           lacks_digest ? "; if the registry has deleted that digest, edit the template" : "");
         }
     }
     /* The kernel leaves a process no last words, so the end of its log would mislead. */

@@ -56,7 +56,7 @@ struct op_object_options {
     enum op_platform platform;
     const char *syncer_image, *worker_image;
     const char *architectures; /* Those that both images have, separated by commas; NULL or empty: unknown. */
-    const char *pull_policy;   /* NULL or empty: the cluster decides. */
+    const char *pull_policy;   /* For those two. NULL or empty: the cluster decides. */
     const char *pull_secrets;  /* Names for all pods, separated by commas; may be NULL. */
     struct op_autosize_caps caps;
     const char *scavenge_priority_class; /* Given to pods of pools that scavenge; NULL or empty: none. */
@@ -82,6 +82,7 @@ struct op_render {
     const char *kept_node;            /* For a learner's pod: the node that it prefers; NULL: none. */
     const struct op_pod *first_kept;  /* For a learner's pod: its rank 0, if that stays from an earlier incarnation. */
     const struct op_guest *guest;     /* For OP_OWNED_SPEC and learners of a job with an invitation; otherwise NULL. */
+    const struct op_image *image;     /* For a worker's pod: its template's pin; NULL: none. */
     uint32_t claim;                   /* For the reader of an export: the number of its shard's claim. */
     bool has_succeeded;               /* For the writer of an export: the weights are finished. */
     bool has_trained;                 /* For OP_OWNED_SPEC: a round has been merged. */
@@ -102,6 +103,9 @@ DL_MUST_CHECK enum dl_rc op_render_pod(const struct op_render *render, const str
 char *op_render_stop_order(const struct op_pod *pod, uint32_t grace_seconds);
 char *op_render_run_order(const struct op_render *render, const struct op_pod *pod, const struct op_pod_id *as,
                           int64_t wall_ns);
+
+/* Renders a merge patch that tells a pod its image's digest. The caller frees it; NULL: no memory. */
+char *op_render_image_note(const struct op_pod *pod);
 
 /* Renders the job's pods and discards them, to report a mistake in a template before the job is created. */
 DL_MUST_CHECK enum dl_rc op_render_check(const struct dl_spec *spec, struct dl_err *err);

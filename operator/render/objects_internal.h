@@ -42,7 +42,6 @@ void op_render_owner(const struct op_render *render, cJSON *metadata);
 /* Returns the pod's container of that name. One that is missing is added as the first. */
 cJSON *op_render_container(cJSON *spec, const char *name);
 /* These set only what the template omits. */
-void op_render_image(const struct op_render *render, cJSON *container, const char *image);
 void op_render_secure_container(cJSON *container, bool is_own_image);
 void op_render_secure_pod(const struct op_render *render, cJSON *spec, bool is_own_image);
 /* Adds a comma-separated list of names, which may be NULL, to the pod's imagePullSecrets. */
@@ -101,6 +100,13 @@ void op_render_set_update(const struct op_syncer_set *set, cJSON *root, cJSON *c
 void op_render_public_service(const struct op_render *render, cJSON *root);
 void op_render_ingress(const struct op_render *render, cJSON *root);
 void op_render_route(const struct op_render *render, cJSON *root);
+
+/* objects_image.c */
+/* Gives the container `image` unless it has one. The chart's pull policy applies only to that image. */
+void op_render_image(const struct op_render *render, cJSON *container, const char *image);
+/* For a container with the user's image: applies `render->image`, or prepares the pod for op_render_image_note. */
+void op_render_pinned_image(const struct op_render *render, enum op_kind kind, uint32_t pool, cJSON *root,
+                            cJSON *container);
 
 /* objects_package.c */
 /* Returns the pod's init container OP_PACKAGE_CONTAINER, or NULL. */

@@ -152,14 +152,6 @@ cJSON *op_render_mount(cJSON *container, const char *volume, const char *path, b
     return mount;
 }
 
-void op_render_image(const struct op_render *render, cJSON *container, const char *image)
-{
-    op_tree_text_if_missing(container, "image", image);
-    if (render->options->pull_policy != NULL && render->options->pull_policy[0] != 0) {
-        op_tree_text_if_missing(container, "imagePullPolicy", render->options->pull_policy);
-    }
-}
-
 static void complete_container(const struct op_render *render, cJSON *container, const char *image, bool is_own_image)
 {
     op_render_image(render, container, image);
@@ -526,6 +518,9 @@ static void complete_worker(const struct op_render *render, cJSON *root, const s
         op_render_trainer_resources(render, spec, container);
     }
     complete_container(render, container, render->options->worker_image, is_own_image);
+    if (strcmp(dl_json_text(container, "image", ""), render->options->worker_image) != 0) {
+        op_render_pinned_image(render, kind, pool, root, container);
+    }
     op_render_package(render, spec, container);
     add_worker_variables(render, container);
     if (kind == OP_LEARNER) {
