@@ -58,6 +58,7 @@
 #   make bench-baseline    run the benchmarks and store the results as the baseline
 #   make results           regenerate docs/results.md and the README's results from the result files
 #   make bench-deps        install PyTorch for the comparisons (5.6 GB)
+#   make bench-starts      the start of a first learner and of a replacement, on the test cluster (root; REPEATS=3)
 #   make bench-operator    1,000 jobs and 10,000 pods on a real API server (root; YARDSTICK=1 adds a Go controller)
 #   make experiment        model quality at equal tokens; experiment-long takes hours and can be resumed
 #   make experiment-guard  the effect of malicious learners (ROWS="rate m4")
@@ -459,6 +460,13 @@ bench-goals:
 	@tests/deps.sh build test
 	@failed=; for gate in $(or $(ONLY),$$(tests/bench/gates.py list)); do \
 	  tests/bench/gates.py run "$$gate" --build $(BUILD) || failed=1; done; [ -z "$$failed" ]
+
+.PHONY: bench-starts
+bench-starts:
+	@tests/deps.sh build demo test cluster
+	@$(MAKE) --no-print-directory -j$$(nproc) IMAGE_TAG=test images
+	@TEST_SECONDS=3600 tests/cluster/run.py --build $(BUILD) tests/cluster/bench/starts.py && \
+	  grep -h '^\(pytorch\|jax\) ' $(BUILD)/log/cluster/starts.log
 
 bench-operator:
 	@tests/deps.sh build test cluster
