@@ -663,6 +663,11 @@ static enum dl_rc delete_object(struct op_cluster *cluster, const struct op_reso
     return rc;
 }
 
+enum dl_rc op_cluster_delete_at_once(struct op_cluster *cluster, const char *pod, struct dl_err *err)
+{
+    return delete_object(cluster, &op_res_pods, pod, &(struct op_delete_options){.grace_seconds = 0}, err);
+}
+
 enum dl_rc op_cluster_delete_pod(struct op_cluster *cluster, const struct op_cluster_pod *pod, struct dl_err *err)
 {
     return delete_object(cluster, &op_res_pods, pod->name,

@@ -82,6 +82,8 @@ struct op_cluster_pod {
 /* Lists the job's pods; the caller frees. `*out` NULL: there is none. */
 DL_MUST_CHECK enum dl_rc op_cluster_pods(struct op_cluster *cluster, struct op_cluster_pod **out, uint32_t *count,
                                          struct dl_err *err);
+/* Deletes the pod of this name, without waiting for its kubelet. */
+DL_MUST_CHECK enum dl_rc op_cluster_delete_at_once(struct op_cluster *cluster, const char *pod, struct dl_err *err);
 /* Deletes this very pod, without time to end in order. */
 DL_MUST_CHECK enum dl_rc op_cluster_delete_pod(struct op_cluster *cluster, const struct op_cluster_pod *pod,
                                                struct dl_err *err);

@@ -128,11 +128,18 @@ static enum dl_rc explain_end(const struct download *download, const char *name,
                       name, pod->message, download->job);
 }
 
+/* Only a kubelet completes an ordinary deletion. This pod has never run, so it cannot have the volume open. */
+static enum dl_rc remove_from_dead_node(const struct download *download, const char *name, struct dl_err *err)
+{
+    enum dl_rc rc = op_cluster_delete_at_once(download->cluster, name, err);
+    return rc == DL_ENOTFOUND ? DL_OK : rc;
+}
+
 /* Starts our own reader, or takes over one that an earlier command left, and waits until it runs. */
 static enum dl_rc start_reader(struct download *download, uint32_t shard, const char *node, struct dl_err *err)
 {
     struct source *source = &download->sources[shard];
-    char told[OP_POD_MESSAGE_MAX] = "";
+    char told[OP_POD_MESSAGE_MAX] = "", placed[OP_NODE_NAME_MAX] = "";
     bool is_created = false;
     source->is_ours = true;
     for (int64_t until_ns = dl_now_ns() + START_NS; dl_now_ns() < until_ns; usleep(POLL_US)) {
@@ -142,9 +149,12 @@ static enum dl_rc start_reader(struct download *download, uint32_t shard, const 
         if (rc != DL_OK || (seen.pod.is_up && !seen.pod.is_leaving)) {
             return rc;
         }
+        memcpy(placed, seen.pod.node, sizeof placed);
         if (!seen.exists) {
             rc = create_reader(download, shard, node, err);
             is_created = true;
+        } else if (seen.pod.is_leaving && seen.pod.phase == OP_POD_PENDING) {
+            rc = remove_from_dead_node(download, source->pod, err);
         } else if (seen.pod.phase == OP_POD_FAILED || seen.pod.phase == OP_POD_SUCCEEDED) {
             rc = is_created ? explain_end(download, source->pod, &seen.pod, err)
                             : op_cluster_delete(download->cluster, &op_res_pods, source->pod, err);
@@ -157,7 +167,9 @@ static enum dl_rc start_reader(struct download *download, uint32_t shard, const 
             return rc;
         }
     }
-    return dl_err_set(err, DL_ETIMEOUT, "pod %s did not start: %s", source->pod, told);
+    return dl_err_set(err, DL_ETIMEOUT, "pod %s did not start%s%.100s: %s", source->pod,
+                      placed[0] != 0 ? " on node " : "", placed,
+                      told[0] != 0 ? told : "no kubelet has reported on it; check that the node is ready");
 }
 
 static enum dl_rc find_source(struct download *download, uint32_t shard, struct dl_err *err)

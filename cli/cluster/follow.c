@@ -134,6 +134,7 @@ static void show_end(struct follow *follow)
     if (outcome->has_failed) {
         op_outcome_print_causes(outcome, stdout);
     }
+    op_outcome_print_usage(outcome, stdout);
     op_outcome_print_warnings(outcome, true, stdout);
     fflush(stdout);
 }

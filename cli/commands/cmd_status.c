@@ -77,6 +77,7 @@ static void print_frame(const struct op_view *view)
         }
     }
     free(frame);
+    op_outcome_print_usage(&view->outcome, stdout);
     op_outcome_print_causes(&view->outcome, stdout);
     op_outcome_print_warnings(&view->outcome, false, stdout);
     op_outcome_print_warnings(&view->outcome, true, stdout);
@@ -160,6 +161,7 @@ int op_cmd_top(int argc, char **argv)
         }
     }
     if (rc == DL_OK && view->is_over) {
+        op_outcome_print_usage(&view->outcome, stdout);
         op_outcome_print_causes(&view->outcome, stdout);
         op_outcome_print_warnings(&view->outcome, true, stdout);
     }

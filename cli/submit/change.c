@@ -156,7 +156,9 @@ static enum dl_rc render(struct resuming *r, const char *document, struct dl_err
     submission.spec = spec;
     submission.is_stored = true;
     submission.omits_storage = !has_new_templates;
-    DL_AUTO_JSON cJSON *borrowed = has_new_templates ? op_submit_fit(r->cluster, &submission) : NULL;
+    if (has_new_templates) {
+        op_submit_fit(r->cluster, &submission);
+    }
     rc = rc == DL_OK ? op_manifests_job(&submission, &r->wanted, err) : rc;
     dl_spec_free(spec);
     op_manifests_warn(r->wanted, stderr);

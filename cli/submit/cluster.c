@@ -14,8 +14,6 @@
 #include "common/text/json.h"
 
 static const struct op_resource limit_ranges = {"", "v1", "limitranges", "LimitRange", true};
-static const struct op_resource claim_templates = {"resource.k8s.io", "v1", "resourceclaimtemplates",
-                                                   "ResourceClaimTemplate", true};
 
 /* A user who may not read the object may still use it. */
 static enum dl_rc require_object(struct op_cluster *cluster, const struct op_resource *resource, const char *name,
@@ -38,25 +36,7 @@ enum dl_rc op_submit_check_options(struct op_cluster *cluster, const struct op_s
     return rc == DL_OK ? require_object(cluster, &op_res_secrets, submission->secret, err) : rc;
 }
 
-/* Counts the devices of classes such as gpu.nvidia.com. 0: there are none, or only the scheduler knows how many. */
-static uint32_t count_gpus(const cJSON *template)
-{
-    const cJSON *devices = dl_json_member(dl_json_member(dl_json_member(template, "spec"), "spec"), "devices"),
-                *request;
-    uint32_t total = 0;
-    cJSON_ArrayForEach(request, dl_json_member(devices, "requests"))
-    {
-        const cJSON *exactly = dl_json_member(request, "exactly");
-        bool is_gpu = fnmatch("gpu.*", dl_json_text(exactly, "deviceClassName", ""), 0) == 0;
-        if (exactly == NULL || (is_gpu && dl_json_member(exactly, "count") == NULL)) {
-            return 0;
-        }
-        total += is_gpu ? dl_json_u32(exactly, "count", 0) : 0;
-    }
-    return total;
-}
-
-cJSON *op_submit_fit(struct op_cluster *cluster, struct op_submission *submission)
+void op_submit_fit(struct op_cluster *cluster, struct op_submission *submission)
 {
     struct dl_err ignored;
     DL_AUTO_FREE char *ranges = NULL;
@@ -64,22 +44,6 @@ cJSON *op_submit_fit(struct op_cluster *cluster, struct op_submission *submissio
         strstr(ranges, "\"ephemeral-storage\":") != NULL) {
         submission->omits_storage = true; /* The LimitRange supplies a request that it accepts. */
     }
-    DL_AUTO_JSON cJSON *job = cJSON_Parse(submission->document);
-    cJSON *counts = cJSON_CreateObject();
-    const cJSON *pool, *claim;
-    cJSON_ArrayForEach(pool, op_manifests_pools(job))
-    {
-        cJSON_ArrayForEach(claim, dl_json_member(op_manifests_pod(pool), "resourceClaims"))
-        {
-            DL_AUTO_JSON cJSON *template = NULL;
-            const char *name = dl_json_text(claim, "resourceClaimTemplateName", NULL);
-            if (name != NULL && op_cluster_get(cluster, &claim_templates, name, &template, &ignored) == DL_OK) {
-                cJSON_AddNumberToObject(counts, name, count_gpus(template));
-            }
-        }
-    }
-    submission->claimed_gpus = counts;
-    return counts;
 }
 
 enum dl_rc op_submit_create(struct op_cluster *cluster, const struct op_resource *resource, const cJSON *object,

@@ -16,9 +16,8 @@ struct op_submitted {
 DL_MUST_CHECK enum dl_rc op_submit_check_options(struct op_cluster *cluster, const struct op_submission *submission,
                                                  struct dl_err *err);
 
-/* Adapts the requests to the namespace's LimitRanges and ResourceClaimTemplates, if it may read them. Returns what
- * the submission borrows from then on, which the caller frees. */
-cJSON *op_submit_fit(struct op_cluster *cluster, struct op_submission *submission);
+/* Adapts the requests to the namespace's LimitRanges, if it may read them. */
+void op_submit_fit(struct op_cluster *cluster, struct op_submission *submission);
 
 /* `uid` gets the new object's, and may be NULL. */
 DL_MUST_CHECK enum dl_rc op_submit_create(struct op_cluster *cluster, const struct op_resource *resource,

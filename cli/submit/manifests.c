@@ -16,7 +16,6 @@
 #define PART_BYTES ((size_t)180 * 1024)
 #define CODE_PATH "/etc/diloco/code"
 #define WORK_PATH "/workdir"
-#define PROCESSES "PET_NPROC_PER_NODE"
 #define STORAGE "ephemeral-storage"
 
 cJSON *op_manifests_pools(const cJSON *job)
@@ -206,32 +205,6 @@ static void request_storage(const cJSON *pool, cJSON *container)
     }
 }
 
-static const cJSON *claims_of(const cJSON *container)
-{
-    return dl_json_member(dl_json_member(container, "resources"), "claims");
-}
-
-static void count_claimed_gpus(const struct op_submission *submission, const cJSON *pod, cJSON *container)
-{
-    int count = 0;
-    const cJSON *use;
-    cJSON_ArrayForEach(use, claims_of(container))
-    {
-        const cJSON *claim = op_tree_named(dl_json_member(pod, "resourceClaims"), dl_json_text(use, "name", ""));
-        const cJSON *gpus =
-            dl_json_member(submission->claimed_gpus, dl_json_text(claim, "resourceClaimTemplateName", ""));
-        if (dl_json_member(use, "request") != NULL) { /* The container gets only a part of the claim. */
-            return;
-        }
-        count += gpus != NULL ? gpus->valueint : 0;
-    }
-    if (count > 0) {
-        char text[16];
-        snprintf(text, sizeof text, "%d", count);
-        op_render_variable(container, PROCESSES, text, NULL);
-    }
-}
-
 /* GKE mounts the plugin for FasTrak from the node, and it needs no verbs library. */
 static bool falls_back_to_sockets(const cJSON *pool)
 {
@@ -247,15 +220,6 @@ void op_manifests_warn(const cJSON *job, FILE *file)
     const cJSON *pool;
     cJSON_ArrayForEach(pool, op_manifests_pools(job))
     {
-        const cJSON *learner = op_manifests_learner(pool);
-        if (cJSON_GetArraySize(claims_of(learner)) > 0 &&
-            op_tree_named(dl_json_member(learner, "env"), PROCESSES) == NULL &&
-            dl_json_member(dl_json_member(dl_json_member(learner, "resources"), "limits"), OP_SUBMIT_GPU) == NULL) {
-            fprintf(file,
-                    "warning: pool %s has resource claims with an unknown number of GPUs. Set " PROCESSES
-                    " in its template, or torchrun starts one process and the requests suit one GPU\n",
-                    dl_json_text(pool, "name", ""));
-        }
         if (falls_back_to_sockets(pool)) {
             fprintf(file,
                     "warning: learners of pool %s span several pods, but the default image has no RDMA libraries, so "
@@ -298,7 +262,6 @@ static enum dl_rc complete_pool(const struct op_submission *submission, cJSON *p
     if (!submission->omits_storage) {
         request_storage(pool, container);
     }
-    count_claimed_gpus(submission, pod, container);
     if (submission->gpus > 0) {
         cJSON *resources = op_tree_object(container, "resources");
         cJSON_DeleteItemFromObjectCaseSensitive(cJSON_GetObjectItemCaseSensitive(resources, "requests"), OP_SUBMIT_GPU);

@@ -33,7 +33,6 @@ struct op_submission {
     const char *record;                                     /* The value of OP_ANNOTATION_SUBMISSION, or NULL. */
     bool is_stored;                                         /* The document comes from the API server. */
     bool omits_storage;                                     /* Requests no ephemeral storage. */
-    const cJSON *claimed_gpus; /* The number of GPUs by the name of a ResourceClaimTemplate; may be NULL. */
 };
 
 /* Renders and validates the job; the caller frees it. DL_EINVAL: the options conflict with its templates. */

@@ -112,7 +112,9 @@ enum dl_rc op_submit_start(struct op_cluster *cluster, struct op_submission subm
     *out = (struct op_submitted){.expires = submission.spec->ttl_seconds_after_finished >= 0,
                                  .is_site = submission.spec->invitation[0] != 0};
     enum dl_rc rc = op_submit_check_options(cluster, &submission, err);
-    DL_AUTO_JSON cJSON *borrowed = rc == DL_OK ? op_submit_fit(cluster, &submission) : NULL;
+    if (rc == DL_OK) {
+        op_submit_fit(cluster, &submission);
+    }
     DL_AUTO_FREE char *record = op_resume_first_record(&submission);
     rc = rc == DL_OK ? check_readiness(cluster, submission, err) : rc;
     rc = rc == DL_OK && join->target != NULL ? op_submit_join_invite(join, place, submission.spec, err) : rc;

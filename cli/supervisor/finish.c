@@ -65,6 +65,9 @@ int op_finish_code(const struct op_supervisor *s)
     case OP_REASON_OTHER_JOB_NEEDS_QUOTA:
     case OP_REASON_NOTHING_TO_EVALUATE:
     case OP_REASON_IMAGE_DIFFERS:
+    case OP_REASON_OTHER_POD_NEEDS_DEVICES:
+    case OP_REASON_GPU_BROKEN:
+    case OP_REASON_CLAIM_OVER_QUOTA:
     case OP_REASON_SYNCER_AWAY:
     case OP_REASON_SCRIPT_FAILED:
     case OP_REASON_EXPORT_FAILED:

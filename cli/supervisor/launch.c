@@ -208,6 +208,12 @@ static uint32_t devices_wanted(const struct op_supervisor *s)
     return s->demand->replicas * s->launch->share + (s->options->trainer->evaluator != NULL);
 }
 
+double op_launch_gpus(const struct op_supervisor *s, const struct op_child *child)
+{
+    bool may_have_some = s->options->trainer != NULL && child->kind != OP_SYNCER && count_devices(s) > 0;
+    return may_have_some ? child->rank_count * DL_MIN((double)count_devices(s) / devices_wanted(s), 1.0) : 0;
+}
+
 uint32_t op_launch_too_few_devices(const struct op_supervisor *s, const struct op_child *child)
 {
     uint32_t count = count_devices(s);

@@ -24,6 +24,8 @@ DL_MUST_CHECK enum dl_rc op_launch(struct op_supervisor *s, struct op_child *chi
 bool op_launch_devices(const struct op_supervisor *s, const struct op_child *child, char out[OP_DEVICES_TEXT_MAX]);
 /* The number of this run's GPUs if there are some, but fewer than the child's ranks; otherwise 0. */
 uint32_t op_launch_too_few_devices(const struct op_supervisor *s, const struct op_child *child);
+/* The GPUs that a child holds. Processes that share a GPU have a part of it each. */
+double op_launch_gpus(const struct op_supervisor *s, const struct op_child *child);
 void op_launch_log(const struct op_supervisor *s, const struct op_child *child, uint32_t rank, char out[OP_PATH_MAX]);
 
 #endif

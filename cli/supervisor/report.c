@@ -323,6 +323,19 @@ static void write_losses(FILE *out, const struct op_outcome *outcome)
     }
 }
 
+static void write_usage(FILE *out, const struct op_usage *usage)
+{
+    fputs(usage->count > 0
+              ? "## GPU hours\n\n| pool | held | training | starting | lost |\n| --- | --- | --- | --- | --- |\n"
+              : "",
+          out);
+    for (uint32_t i = 0; i < usage->count; i++) {
+        const struct op_pool_usage *it = &usage->pools[i];
+        fprintf(out, "| %s | %.2f | %.2f | %.2f | %.2f |\n%s", it->pool, it->held, it->training, it->starting, it->lost,
+                i + 1 < usage->count ? "" : "\n");
+    }
+}
+
 static void write_markdown(FILE *out, const struct op_supervisor *s, const struct summary *summary, const char *sample)
 {
     fprintf(out, "# Run of job %s\n\n", s->spec->name);
@@ -340,6 +353,7 @@ static void write_markdown(FILE *out, const struct op_supervisor *s, const struc
     write_drills(out, s);
     write_sites(out, &s->watch->view->status.sites);
     write_learners(out, s);
+    write_usage(out, &s->outcome->record->usage);
     write_losses(out, s->outcome->record);
     uint32_t warnings = s->options->warnings != NULL ? s->options->warnings->count : 0;
     fprintf(out, "%s", warnings > 0 ? "## Warnings about the job\n\n" : "");

@@ -24,6 +24,7 @@
 #include "cli/supervisor/outcome.h"
 #include "cli/supervisor/relay.h"
 #include "cli/supervisor/signals.h"
+#include "cli/supervisor/usage.h"
 #include "cli/supervisor/watch.h"
 #include "common/clock.h"
 #include "common/env.h"
@@ -120,6 +121,7 @@ static enum dl_rc open_folder(struct run *run, struct dl_err *err)
     if (options->resume == NULL) {
         return rc == DL_OK ? op_rundir_make_token(&s->dir, err) : rc;
     }
+    op_local_usage_resume(s, &s->outcome->record->usage);
     rc = rc == DL_OK ? op_resume_check(&s->dir, s->spec, err) : rc;
     return rc == DL_OK ? op_resume_backup_new(&s->dir, &run->backup, err) : rc;
 }

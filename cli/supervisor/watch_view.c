@@ -5,6 +5,7 @@
 
 #include "cli/supervisor/children.h"
 #include "cli/supervisor/outcome.h"
+#include "cli/supervisor/usage.h"
 #include "cli/supervisor/watch.h"
 
 static const char *state_of(const struct op_supervisor *s, const struct op_child *child)
@@ -137,5 +138,6 @@ void op_watch_view(struct op_supervisor *s)
     }
     fill_phase(s);
     op_local_outcome_update(s, &view->status);
+    op_local_usage_count(s, &view->status, &view->outcome.usage);
     fill_events(s);
 }

@@ -33,6 +33,19 @@ void op_outcome_print_causes(const struct op_outcome *outcome, FILE *out)
     }
 }
 
+void op_outcome_print_usage(const struct op_outcome *outcome, FILE *out)
+{
+    for (const struct op_pool_usage *it = outcome->usage.pools; it < outcome->usage.pools + outcome->usage.count;
+         it++) {
+        if (strcmp(it->pool, OP_USAGE_EVALUATOR) == 0) {
+            fprintf(out, "GPU hours of the evaluator: %.2f held\n", it->held);
+        } else {
+            fprintf(out, "GPU hours of pool %s: %.2f held, of which %.2f training, %.2f starting and %.2f lost\n",
+                    it->pool, it->held, it->training, it->starting, it->lost);
+        }
+    }
+}
+
 void op_outcome_print_warnings(const struct op_outcome *outcome, bool of_audit, FILE *out)
 {
     char line[DL_WARNING_LINE_MAX];

@@ -8,6 +8,7 @@
 
 /* Prints what the headline leaves out: the error, the last output, the restarts and the latest lost learners. */
 void op_outcome_print_causes(const struct op_outcome *outcome, FILE *out);
+void op_outcome_print_usage(const struct op_outcome *outcome, FILE *out); /* A line for each pool with GPUs. */
 /* Prints the learners' warnings, or else the audit with its own. */
 void op_outcome_print_warnings(const struct op_outcome *outcome, bool of_audit, FILE *out);
 void op_outcome_say_warning(const struct dl_warning *warning, struct op_terminal *terminal);

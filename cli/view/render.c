@@ -129,7 +129,7 @@ static void format_bar(double share, uint32_t cells, bool unicode, char *out, si
 
 static double seconds_left(const struct op_view *view)
 {
-    if (view->is_over || !isfinite(view->progress)) {
+    if (view->is_over || !isfinite(view->progress) || view->status.connected == 0) {
         return NAN;
     }
     double left = (double)view->status.token_budget - (double)view->status.tokens;
@@ -137,6 +137,12 @@ static double seconds_left(const struct op_view *view)
         return left / view->tokens_per_second;
     }
     return view->progress > 0.01 ? view->seconds * (1 - view->progress) / view->progress : NAN;
+}
+
+/* Scavenged learners come on top of those that the syncers expect. */
+static uint32_t learners_expected(const struct dl_job_status *status)
+{
+    return DL_MAX(status->learners_wanted + status->remote, status->connected);
 }
 
 /* --- one line --- */
@@ -159,7 +165,7 @@ void op_render_line(const struct op_view *view, char *out, size_t out_bytes)
     op_format_share(view->progress, progress, sizeof progress);
     op_format_share(dl_merged_share(status->tokens_merged, status->tokens_lost), merged, sizeof merged);
     snprintf(out, out_bytes, "%7s  %-10s %5s  learners %u/%u  round %llu  %s %s/s  loss %s%s  left %s  merged %s",
-             elapsed, view->phase, progress, status->connected, status->learners_wanted + status->remote,
+             elapsed, view->phase, progress, status->connected, learners_expected(status),
              (unsigned long long)status->round, rate, dl_unit_name(status->unit), loss, validation, left, merged);
 }
 
@@ -308,7 +314,7 @@ static void paint_head(struct painter *p)
     style(p, phase_style(view));
     put(p, "%s", view->phase);
     style(p, PLAIN);
-    put(p, "  learners %u/%u", status->connected, status->learners_wanted + status->remote);
+    put(p, "  learners %u/%u", status->connected, learners_expected(status));
     if (status->quorum_have < status->quorum_need) {
         put(p, "  quorum %u/%u", status->quorum_have, status->quorum_need);
     }
@@ -442,7 +448,7 @@ static void paint_named_checkpoints(struct painter *p)
     if (status->named_checkpoints > 0 && p->frame->line_count + 1 < p->options->height) {
         op_format_size((double)status->named_volume_bytes, bytes, sizeof bytes);
         begin_line(p);
-        put(p, "named checkpoints: %u, with %s bytes on the volumes", status->named_checkpoints, bytes);
+        put(p, "requested checkpoints: %u, with %s bytes on the volumes", status->named_checkpoints, bytes);
         if (status->named_bucket_bytes > 0) {
             op_format_size((double)status->named_bucket_bytes, bytes, sizeof bytes);
             put(p, " and %s in the bucket", bytes);

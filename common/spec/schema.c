@@ -520,7 +520,26 @@ static const char status_outcome[] =
     "                        learner: {type: integer, format: int64}\n"
     "                        time: {type: integer, format: int64, description: Seconds since 1970.}\n"
     "                        node: {type: string}\n"
-    "                        cause: {type: string}\n";
+    "                        cause: {type: string}\n"
+    "                  gpuHours:\n"
+    "                    type: object\n"
+    "                    description: The GPU hours that the job has held, and what they went into.\n"
+    "                    properties:\n"
+    "                      pools:\n"
+    "                        type: array\n"
+    "                        items:\n"
+    "                          type: object\n"
+    "                          properties:\n"
+    "                            pool: {type: string}\n"
+    "                            held: {type: number}\n"
+    "                            training: {type: number}\n"
+    "                            starting: {type: number}\n"
+    "                            lost: {type: number}\n"
+    "                            tokens: {type: number}\n"
+    "                      countedUntil: {type: number, description: Seconds since 1970.}\n"
+    "                      hasTokens: {type: boolean}\n"
+    "                      tokensMerged: {type: number}\n"
+    "                      tokensLost: {type: number}\n";
 
 static const char status_condition[] =
     "                maxItems: 16\n"

@@ -47,7 +47,7 @@ exposeTypes: []
 
 rbac:
   create: true
-  nodes: true         # read nodes, to replace learners on lost ones early and to see new capacity; needs a ClusterRole
+  nodes: true         # read nodes, to see lost ones and new capacity, and pods and DRA devices, to give way; needs a ClusterRole
   aggregate: true     # whoever may edit or view in a namespace may edit or view its jobs
 
 # What the operator may do, whatever a job's template asks for, and whoever got hold of its account. The API server enforces it: only what

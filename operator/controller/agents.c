@@ -59,7 +59,7 @@ static bool can_stay(const struct turn *t, const struct op_held_pod *held)
     uint32_t pool = op_wanted_pool_index(&t->job->wanted, pod->pool);
     return pod->has_agent && pod->is_up && held->deleted_ns == 0 && !held->orders.has_failed &&
            op_agent_answers(&held->agent) && pod->template_digest == t->job->pool_digests[pool] &&
-           !op_workers_is_edited(t->job, pod) && !op_images_differs(t, pod) &&
+           !op_workers_is_edited(t->job, pod) && !op_images_differs(t, pod) && held->yields_until_ns == 0 &&
            op_pod_keeps_node(pod, op_map_get(&t->c->cache->nodes, pod->node));
 }
 

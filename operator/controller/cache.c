@@ -9,9 +9,11 @@
 #include "common/clock.h"
 #include "common/log.h"
 #include "common/mem.h"
+#include "operator/controller/devices.h"
 #include "operator/controller/job.h"
 #include "operator/controller/life.h"
 #include "operator/render/export_pod.h"
+#include "operator/render/objects_internal.h"
 
 /* Events that came before their pod are kept for this long. Most of them are about pods that are gone. */
 #define EARLY_EVENTS_NS (600 * OP_SECOND)
@@ -126,6 +128,14 @@ static bool take_export_pod(struct op_controller *c, const char *key, const stru
     return true;
 }
 
+static uint32_t gpus_of(const struct op_controller *c, const struct op_object *object)
+{
+    const struct op_device_catalog catalog = op_devices_catalog(c, object->namespace);
+    const cJSON *spec = dl_json_member(object->json, "spec");
+    return op_gpus_of(&catalog, spec, op_tree_named(dl_json_member(spec, "containers"), op_kind_name(OP_LEARNER)))
+        .count;
+}
+
 void op_cache_on_pod(struct op_controller *c, const struct op_object *object)
 {
     char key[OP_KEY_MAX];
@@ -169,6 +179,7 @@ void op_cache_on_pod(struct op_controller *c, const struct op_object *object)
         }
     }
     held->pod = pod;
+    held->gpus = gpus_of(c, object);
     op_pod_wait_follow(&held->wait, &held->pod, dl_wall_ns());
     free(held->output);
     held->output = pod.has_ended && pod.code != 0 ? strdup(op_pod_output(object->json, &pod)) : NULL;
@@ -361,7 +372,8 @@ void op_cache_on_node(struct op_controller *c, const struct op_object *object)
         wake_those_that_want_room(c);
     }
     if (was_there ? before.is_ready != node.is_ready || before.is_vanishing != node.is_vanishing ||
-                        before.is_shut_down != node.is_shut_down || before.is_terminating != node.is_terminating
+                        before.is_shut_down != node.is_shut_down || before.has_broken_gpu != node.has_broken_gpu ||
+                        before.is_terminating != node.is_terminating
                   : !node.is_ready || node.is_terminating) {
         dl_info("node changed node=%s ready=%s vanishing=%s", node.name, node.is_ready ? "yes" : "no",
                 node.is_vanishing ? "yes" : "no");

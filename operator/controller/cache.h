@@ -30,17 +30,19 @@ struct op_held_pod {
     struct op_bucket *bucket;
     uint32_t index; /* Its place in the bucket. */
     struct op_pod pod;
+    uint32_t gpus;
     char *output; /* What it printed before its last failure, or NULL. */
     struct op_pod_events events;
     struct op_pod_start start;
     struct op_pod_wait wait;
-    int64_t deleted_ns;     /* When its deletion was asked for; 0: it was not. */
-    int64_t token_ns;       /* When its token is next sent to the server; INT64_MAX: it is there, or on its way. */
-    int64_t image_note_ns;  /* When it may next be told its image's digest; INT64_MAX: that is on its way. */
-    bool is_forced;         /* That deletion does not wait for the kubelet. */
-    bool is_resized;        /* A syncer: its claim was checked against the spec's size. */
-    uint32_t restarts_told; /* Restarts in place that were there when it was last looked at. */
-    bool is_told;           /* An event has said that somebody else takes it away. */
+    int64_t deleted_ns;      /* When its deletion was asked for; 0: it was not. */
+    int64_t token_ns;        /* When its token is next sent to the server; INT64_MAX: it is there, or on its way. */
+    int64_t image_note_ns;   /* When it may next be told its image's digest; INT64_MAX: that is on its way. */
+    int64_t yields_until_ns; /* Until then, its job is to withdraw it for another pod (reclaim.h). */
+    bool is_forced;          /* That deletion does not wait for the kubelet. */
+    bool is_resized;         /* A syncer: its claim was checked against the spec's size. */
+    uint32_t restarts_told;  /* Restarts in place that were there when it was last looked at. */
+    bool is_told;            /* An event has said that somebody else takes it away. */
     struct op_agent agent;
     struct op_agent_orders orders;
 };

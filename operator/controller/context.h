@@ -42,6 +42,8 @@ struct op_controller {
     LIST_HEAD(op_order_list, op_order) orders;           /* progress.c */
     int64_t contested_until_ns;                          /* Until then at most, some job frees quota (neighbors.c). */
     struct op_cache *cache;
+    struct op_devices *devices;
+    struct op_reclaim *reclaim;
     struct op_key *key;         /* token.h */
     struct op_watches *watches; /* controller.c */
 };

@@ -10,16 +10,19 @@
 #include "common/mem.h"
 #include "operator/controller/cache.h"
 #include "operator/controller/context.h"
+#include "operator/controller/devices.h"
 #include "operator/controller/intake.h"
 #include "operator/controller/job.h"
 #include "operator/controller/life.h"
 #include "operator/controller/options.h"
 #include "operator/controller/owned.h"
 #include "operator/controller/progress.h"
+#include "operator/controller/reclaim.h"
 #include "operator/controller/reconcile.h"
 #include "operator/controller/request.h"
 #include "operator/controller/status.h"
 #include "operator/controller/token.h"
+#include "operator/controller/usage.h"
 #include "operator/kube/events.h"
 #include "operator/kube/queue.h"
 #include "operator/kube/reconcile_metrics.h"
@@ -38,6 +41,8 @@ struct op_watches {
 struct whole_controller { /* One allocation holds a controller and the state of its modules. */
     struct op_controller controller;
     struct op_cache cache;
+    struct op_devices devices;
+    struct op_reclaim reclaim;
     struct op_key key;
     struct op_watches watches;
 };
@@ -56,7 +61,11 @@ static void on_pump(void *context, int64_t now_ns)
         snprintf(key, sizeof key, "%s", next);
         int64_t started_ns = dl_now_ns();
         c->watches->counts.active_workers = 1;
-        op_reconcile(c, key);
+        if (strcmp(key, OP_RECLAIM_KEY) == 0) {
+            op_reclaim_pass(c);
+        } else {
+            op_reconcile(c, key);
+        }
         c->watches->counts.active_workers = 0;
         op_reconcile_count(&c->watches->counts, OP_RECONCILE_SUCCESS, (double)(dl_now_ns() - started_ns) / 1e9);
         op_queue_done(c->queue, key, now_ns);
@@ -259,7 +268,12 @@ static enum dl_rc start(struct op_controller *c, struct dl_err *err)
     if (rc == DL_OK) {
         rc = add_watches(c, false, err);
     }
-    return rc == DL_OK ? add_watch(c, &nodes, NULL, err) : rc;
+    rc = rc == DL_OK ? add_watch(c, &nodes, NULL, err) : rc;
+    const struct op_reflector_options waiting_pods = {.resource = &op_res_pods,
+                                                      .field_selector = "spec.nodeName=,status.phase=Pending",
+                                                      .changed = op_reclaim_on_pod,
+                                                      .gone = op_reclaim_on_pod_gone};
+    return rc == DL_OK ? op_devices_start(c, waiting_pods, err) : rc;
 }
 
 enum dl_rc op_controller_new(struct op_client *client, const struct op_controller_options *options,
@@ -271,6 +285,8 @@ enum dl_rc op_controller_new(struct op_client *client, const struct op_controlle
     }
     struct op_controller *c = &whole->controller;
     c->cache = &whole->cache;
+    c->devices = &whole->devices;
+    c->reclaim = &whole->reclaim;
     c->key = &whole->key;
     c->watches = &whole->watches;
     c->client = client;
@@ -299,6 +315,8 @@ void op_controller_free(struct op_controller *c)
     for (uint32_t i = 0; i < c->watches->reflector_count; i++) {
         op_reflector_free(c->watches->reflectors[i]);
     }
+    op_reclaim_release(c);
+    op_devices_release(c);
     op_request_release(c);
     op_progress_release(c);
     op_recorder_free(c->recorder);
@@ -370,6 +388,7 @@ void op_controller_metrics(const struct op_controller *c, struct dl_metrics *met
     write_troubled(c, metrics, has_lost_a_syncer, DL_CONDITION_DEGRADED);
     dl_metrics_family(metrics, "diloco_job_failed", "gauge", "1 for each job whose phase is Failed.");
     write_troubled(c, metrics, has_failed, DL_CONDITION_FAILED);
+    op_usage_write_metrics(c, metrics);
     dl_metrics_family(metrics, "diloco_pods", "gauge", "Pods of jobs.");
     dl_metrics_value(metrics, (double)c->cache->pods.count, (char *)NULL);
     op_reconcile_metrics_write(&c->watches->counts, metrics);

@@ -126,6 +126,17 @@ static bool is_half_placed(const struct turn *t, const struct op_pod *pod)
     return is;
 }
 
+/* The other pods of its learner leave too, but their nodes are not to blame. */
+static void tell_broken_gpu(const struct turn *t, const struct op_held_pod *held)
+{
+    const char *reason = op_reason_name(OP_REASON_GPU_BROKEN);
+    if (op_pod_gpu_fault(&held->pod, op_map_get(&t->c->cache->nodes, held->pod.node)) != OP_GPU_SOUND) {
+        op_job_event(t->c, t->job, true, reason, "Stop", "%s leaves node %s, where Kubernetes reports a broken GPU",
+                     held->name, held->pod.node);
+        note_end(t, held, reason);
+    }
+}
+
 void op_ends_tell_removal(const struct turn *t, const struct op_change *change, const struct op_held_pod *held)
 {
     const struct op_pod *pod = &held->pod;
@@ -139,6 +150,10 @@ void op_ends_tell_removal(const struct turn *t, const struct op_change *change, 
         tell_end(t, held, true, "StartFailed", "Replace");
     } else if (change->type != OP_FORGET || !has_ended) {
         const char *reason = op_reason_name(change->reason);
+        if (change->reason == OP_REASON_GPU_BROKEN) {
+            tell_broken_gpu(t, held);
+            return;
+        }
         op_job_event(t->c, t->job, change->reason == OP_REASON_NODE_LOST, reason, "Stop", "%s is asked to stop (%s)",
                      held->name, reason);
         if (held->wait.nominated_ns != 0 && pod->pods > 1 &&
@@ -245,6 +260,11 @@ void op_ends_release(struct op_job *job)
 {
     free(job->ends->last_output);
     op_outcome_release(&job->ends->outcome);
+}
+
+struct op_usage *op_ends_usage(const struct op_job *job)
+{
+    return &job->ends->outcome.usage;
 }
 
 void op_ends_update_outcome(const struct turn *t, const struct op_facts *facts, const struct op_conditions *conditions)

@@ -18,6 +18,7 @@ struct op_job_ends {
 /* Continues from the status that an earlier process wrote. */
 void op_ends_init(struct op_job *job, const cJSON *status);
 void op_ends_release(struct op_job *job);
+struct op_usage *op_ends_usage(const struct op_job *job);
 
 /* Call for every pod before the plan, with what the planner will be told. */
 void op_ends_observe(const struct turn *t, const struct op_held_pod *held, const struct op_instance *instance);

@@ -18,6 +18,7 @@
 #include "operator/controller/owned.h"
 #include "operator/controller/progress.h"
 #include "operator/controller/proven.h"
+#include "operator/controller/reclaim.h"
 #include "operator/controller/resize.h"
 #include "operator/controller/saved.h"
 #include "operator/controller/setup.h"
@@ -57,6 +58,7 @@ struct whole_job { /* One allocation holds a job and the state of its modules. *
     struct op_job_status status;
     struct op_job_unchanged unchanged;
     struct op_job_zones zones;
+    struct op_job_reclaim reclaim;
 };
 
 static void job_free(struct op_job *job)
@@ -254,7 +256,8 @@ static struct op_job *job_new(struct op_controller *c, const struct op_object *o
                            .export = &whole->export,
                            .status = &whole->status,
                            .unchanged = &whole->unchanged,
-                           .zones = &whole->zones};
+                           .zones = &whole->zones,
+                           .reclaim = &whole->reclaim};
     snprintf(job->key, sizeof job->key, "%s", key);
     snprintf(job->namespace, sizeof job->namespace, "%s", object->namespace);
     snprintf(job->name, sizeof job->name, "%s", object->name);

@@ -85,6 +85,7 @@ struct op_job {
     struct op_job_status *status;
     struct op_job_unchanged *unchanged;
     struct op_job_zones *zones;
+    struct op_job_reclaim *reclaim;
 };
 
 struct op_job *op_job_find(const struct op_controller *c, const char *key);

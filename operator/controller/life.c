@@ -82,7 +82,9 @@ void op_life_start(struct op_job *job, int64_t wall_ns)
 
 void op_life_on_phase(struct op_job *job, enum op_job_phase phase, int64_t wall_ns)
 {
-    if (phase == OP_JOB_SUSPENDED && job->wanted.suspend) {
+    /* A rollback suspends the job too, but must not move its deadline. */
+    if (phase == OP_JOB_SUSPENDED && job->wanted.suspend && !job->wanted.rolls_back &&
+        !job->record.job.is_rolled_back) {
         job->life->started_ns = 0; /* A resumed job has a new start time. */
     }
     if (op_job_is_over(phase) && job->life->completed_ns == 0) {

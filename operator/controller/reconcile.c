@@ -25,9 +25,11 @@
 #include "operator/controller/pods.h"
 #include "operator/controller/progress.h"
 #include "operator/controller/proven.h"
+#include "operator/controller/reclaim.h"
 #include "operator/controller/saved.h"
 #include "operator/controller/setup.h"
 #include "operator/controller/spares.h"
+#include "operator/controller/start.h"
 #include "operator/controller/status.h"
 #include "operator/controller/syncers.h"
 #include "operator/controller/token.h"
@@ -90,12 +92,16 @@ static uint32_t observe(const struct turn *t, struct op_instance *instances)
         if (nominated_until_ns != INT64_MAX) {
             op_controller_wake(t->c, t->job->key, t->now_ns + (nominated_until_ns - t->wall_ns));
         }
+        instance->must_yield = t->now_ns < held->yields_until_ns;
         instance->is_witness = op_failover_is_witness(t->job->failover_core, pod);
         instance->is_edited = op_workers_is_edited(t->job, pod);
         instance->has_proven_template = is_proven && instance->is_edited;
         if (t->job->spec_problem.kind == OP_PROBLEM_NONE) { /* These need the planner, and lead to replacements. */
             op_pods_limit_start(t, held, instance);
             op_ends_observe(t, held, instance);
+            if (instance->claim_refusal != NULL) {
+                op_start_note_claim_refusal(t, held, instance);
+            }
             op_images_observe(t, pod, instance);
             instance->has_other_image = op_images_differs(t, pod);
         }
@@ -249,8 +255,10 @@ static bool plan(struct turn *t)
     t->is_finishing = progress.finishing;
     op_setup_restrict(t, &progress);
     op_neighbors_tell(t);
+    op_reclaim_restrict(t);
     op_plan_make(job->planner, &t->wanted, &progress, instances, count, t->wall_ns, &t->plan);
     op_neighbors_on_plan(t);
+    op_reclaim_on_plan(t);
     op_setup_on_plan(t);
     op_flaws_on_plan(&job->record.job.flaws, &t->plan);
     if (!progress.finishing && t->plan.phase != OP_JOB_FINISHING && !op_job_is_over(t->plan.phase)) {

@@ -12,6 +12,7 @@
 #include "operator/controller/job.h"
 #include "operator/controller/neighbors.h"
 #include "operator/controller/proven.h"
+#include "operator/controller/reclaim.h"
 #include "operator/controller/request.h"
 #include "operator/controller/sizing.h"
 #include "operator/controller/spares.h"
@@ -183,6 +184,16 @@ static void note_refusal(const struct op_controller *c, struct op_job *job, cons
     }
 }
 
+void op_start_note_claim_refusal(const struct turn *t, const struct op_held_pod *held,
+                                 const struct op_instance *instance)
+{
+    struct op_pending action = {.change = {.kind = instance->kind, .pool = instance->pool}};
+    const struct op_result result = {
+        .rc = DL_EDENIED, .status = 403, .reason = "Forbidden", .message = instance->claim_refusal};
+    snprintf(action.name, sizeof action.name, "%s", held->name);
+    note_refusal(t->c, t->job, &action, &result);
+}
+
 static void after_start(struct op_controller *c, struct op_job *job, const struct op_pending *action,
                         const struct op_result *result)
 {
@@ -191,7 +202,9 @@ static void after_start(struct op_controller *c, struct op_job *job, const struc
         if (action->rank > 0) {
             return; /* The first pod speaks for all of them. */
         }
-        job->pod_problem.kind = OP_PROBLEM_NONE;
+        if (job->planner == NULL || !op_planner_awaits_claim_quota(job->planner, change)) {
+            job->pod_problem.kind = OP_PROBLEM_NONE;
+        }
         after_first_pod(c, job, action, result);
         bool is_again = change->reason == OP_REASON_REPLACEMENT;
         op_job_event(c, job, false, is_again ? "Replaced" : "Started", "Start", "%s %s", op_kind_name(change->kind),
@@ -230,6 +243,27 @@ static void tell_avoided(const struct turn *t, const struct op_render *render)
     }
 }
 
+static void after_claim_template(struct op_controller *, struct op_job *job, const struct op_pending *action,
+                                 const struct op_result *result)
+{
+    char what[OP_CHILD_NAME_MAX + 32];
+    snprintf(what, sizeof what, "ResourceClaimTemplate %s", action->name);
+    if (result->rc != DL_OK) {
+        op_request_problem(result, what, &job->pod_problem);
+    }
+}
+
+/* The evaluator's pod waits until its template exists. */
+static void create_claim_template(const struct turn *t, const struct op_render *render)
+{
+    char name[OP_CHILD_NAME_MAX];
+    DL_AUTO_FREE char *text = op_render_evaluator_claim(render, name);
+    if (text != NULL) {
+        op_request(t->c, t->job, OP_APPLY, &op_res_claim_templates, name, text,
+                   (struct op_pending){.done = after_claim_template});
+    }
+}
+
 bool op_start_pod(struct turn *t, const struct op_change *change, const struct op_pod_id *pod,
                   const struct op_pod *first_kept)
 {
@@ -244,6 +278,7 @@ bool op_start_pod(struct turn *t, const struct op_change *change, const struct o
         render.spec = op_proven_spec(t, change, &room);
         render.kept_node = render.options->platform != OP_PLATFORM_AUTOPILOT ? op_spares_kept_node(t, pod) : NULL;
         render.image = op_images_find(t, op_template_revision(render.spec, pool));
+        op_reclaim_rank(t, pod->id, &render);
         render.first_kept = first_kept;
         render.needs_new_node = change->needs_new_node;
         render.leaves_zone = change->leaves_zone;
@@ -251,6 +286,9 @@ bool op_start_pod(struct turn *t, const struct op_change *change, const struct o
             tell_avoided(t, &render);
         }
         is_rendered = op_render_pod(&render, pod, pool, &text, &err) == DL_OK;
+        if (is_rendered && pod->kind == OP_EVALUATOR) {
+            create_claim_template(t, &render);
+        }
     } else {
         snprintf(err.text, sizeof err.text, "%.*s", (int)sizeof err.text - 1, t->job->spec_problem.message);
     }

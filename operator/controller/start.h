@@ -18,4 +18,8 @@ bool op_start_pod(struct turn *t, const struct op_change *change, const struct o
 void op_start_tell_shrunk(struct op_controller *c, struct op_job *job, const struct op_change *change);
 void op_start_refused(struct op_controller *c, struct op_job *job, const struct op_change *change);
 
+/* Reports `instance->claim_refusal` as it would a quota's refusal of the pod. */
+void op_start_note_claim_refusal(const struct turn *t, const struct op_held_pod *held,
+                                 const struct op_instance *instance);
+
 #endif

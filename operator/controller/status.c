@@ -22,6 +22,7 @@
 #include "operator/controller/setup.h"
 #include "operator/controller/sizing.h"
 #include "operator/controller/token.h"
+#include "operator/controller/usage.h"
 #include "operator/controller/waits.h"
 #include "operator/kube/queue.h"
 #include "operator/reconcile/storage_problem.h"
@@ -303,6 +304,7 @@ static void write_status(struct turn *t, const struct op_facts *facts)
     DL_AUTO_FREE char *text = NULL;
     enum op_job_phase phase = op_facts_phase(facts);
     op_conditions_update(&job->status->conditions, facts);
+    op_usage_count_pods(t);
     op_ends_update_outcome(t, facts, &job->status->conditions);
     if (job->status->is_writing) {
         return; /* A write is under way; its answer leads back here. */

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "operator/controller/cache.h"
+#include "operator/controller/devices.h"
 #include "operator/controller/life.h"
 #include "operator/controller/proven.h"
 
@@ -28,6 +29,7 @@ struct op_render op_workers_render(const struct turn *t, bool avoids_nodes, cons
                                .options = &t->c->options.render,
                                .avoided_nodes = avoided,
                                .has_one_zone = has_one_zone(&t->c->cache->nodes),
+                               .catalog = op_devices_catalog(t->c, t->job->namespace),
                                .guest = t->job->guest,
                                .range_violations = t->job->workers->violations};
     bool can_avoid = avoids_nodes && render.options->platform != OP_PLATFORM_AUTOPILOT;

@@ -22,6 +22,11 @@ const struct op_resource op_res_http_routes = {"gateway.networking.k8s.io", "v1"
 const struct op_resource op_res_leases = {"coordination.k8s.io", "v1", "leases", "Lease", true};
 const struct op_resource op_res_events = {"events.k8s.io", "v1", "events", "Event", true};
 const struct op_resource op_res_core_events = {"", "v1", "events", "Event", true};
+const struct op_resource op_res_device_classes = {"resource.k8s.io", "v1", "deviceclasses", "DeviceClass", false};
+const struct op_resource op_res_resource_slices = {"resource.k8s.io", "v1", "resourceslices", "ResourceSlice", false};
+const struct op_resource op_res_resource_claims = {"resource.k8s.io", "v1", "resourceclaims", "ResourceClaim", true};
+const struct op_resource op_res_claim_templates = {"resource.k8s.io", "v1", "resourceclaimtemplates",
+                                                   "ResourceClaimTemplate", true};
 
 void op_path_init(struct op_path *path)
 {

@@ -25,7 +25,8 @@ struct op_resource {
 
 extern const struct op_resource op_res_pods, op_res_nodes, op_res_secrets, op_res_config_maps, op_res_services,
     op_res_claims, op_res_stateful_sets, op_res_disruption_budgets, op_res_network_policies, op_res_ingresses,
-    op_res_http_routes, op_res_leases, op_res_events, op_res_core_events;
+    op_res_http_routes, op_res_leases, op_res_events, op_res_core_events, op_res_device_classes, op_res_resource_slices,
+    op_res_resource_claims, op_res_claim_templates;
 
 struct op_path {
     struct dl_buf buf;

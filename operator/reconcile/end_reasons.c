@@ -27,6 +27,7 @@ const struct op_end_reason op_end_reasons[] = {
     /* The cluster wanted the pod's place, or its node went away. */
     {"EvictionByEvictionAPI", "", OP_END_EVICTED, OP_BLAME_NEVER},
     {"DeletionByTaintManager", "", OP_END_EVICTED, OP_BLAME_NEVER},
+    {"DeletionByDeviceTaintManager", "", OP_END_EVICTED, OP_BLAME_NEVER},
     {"TerminationByKubelet", "", OP_END_EVICTED, OP_BLAME_NEVER},
     {"Preempting", "", OP_END_PREEMPTED, OP_BLAME_NEVER},
     {"Preempted", "", OP_END_PREEMPTED, OP_BLAME_NEVER},

@@ -188,6 +188,7 @@ void op_outcome_put(const struct op_outcome *outcome, const char *key, struct dl
     dl_record_put(&outcome_record, outcome, DL_FORM_JOB, out);
     dl_warnings_put(&outcome->warnings, "warnings", out);
     dl_record_put_array(&loss_record, "lost", outcome->losses, outcome->loss_count, DL_FORM_JOB, out);
+    op_usage_put(&outcome->usage, "gpuHours", out);
     dl_json_object_end(out);
 }
 
@@ -214,6 +215,7 @@ void op_outcome_parse(const cJSON *object, struct op_outcome *outcome)
     op_outcome_release(outcome);
     dl_record_parse(&outcome_record, object, outcome);
     make_plain(outcome);
+    op_usage_parse(dl_json_member(object, "gpuHours"), &outcome->usage);
     (void)dl_warnings_parse(object, "warnings", OP_OUTCOME_WARNINGS_MAX, &outcome->warnings);
     cJSON_ArrayForEach(item, dl_json_member(object, "lost"))
     {

@@ -10,6 +10,7 @@
 
 #include "common/status/status.h"
 #include "operator/reconcile/plan.h"
+#include "operator/reconcile/usage.h"
 
 #define OP_CONDITION_REASON_MAX 48
 #define OP_CONDITION_MESSAGE_MAX 1024
@@ -39,6 +40,7 @@ struct op_outcome {
     struct dl_warnings warnings;
     uint32_t loss_count;
     struct op_loss *losses; /* Oldest first. */
+    struct op_usage usage;
 };
 
 void op_outcome_release(struct op_outcome *outcome); /* Makes it empty. */

@@ -58,6 +58,9 @@ static const char *const reason_names[OP_REASON_COUNT] = {
     "ScriptFailed",
     "ExportFailed",
     "ImageDiffers",
+    "OtherPodNeedsDevices",
+    "GPUBroken",
+    "ClaimOverQuota",
 };
 const char *const op_edit_work_names[] = {"none", "merged", "rolledBack", NULL};
 const char *const op_halt_names[] = {"none", "invalid", "fails", "absent", "refused", "loss", NULL};

@@ -107,6 +107,12 @@ enum op_end {
     OP_END_DELETED,
 };
 
+enum op_gpu_fault {
+    OP_GPU_SOUND,
+    OP_GPU_RETIRED, /* It is broken, and its device plugin no longer offers it. */
+    OP_GPU_BROKEN,  /* A later pod on its node may get it again. */
+};
+
 /* One observed process or pod. */
 struct op_instance {
     enum op_kind kind;
@@ -114,16 +120,21 @@ struct op_instance {
     uint32_t id;          /* A syncer's shard, a learner's id, 0 for the evaluator. */
     uint64_t incarnation; /* >= 1 */
     enum op_instance_state state;
-    int64_t since_ns;   /* When it entered the state. */
-    int64_t started_ns; /* When it began to run (OP_RUNNING and later), else when it was made. */
-    bool ready;         /* Syncers: reachable. Learners: ready as Kubernetes has it; locally: running. */
-    bool connected;     /* Learners: every syncer counts it as connected. */
-    bool has_joined;    /* Learners: the syncers list it, even as one that has left. */
-    bool is_absent;     /* Learners: the syncers are heard, and do not list it. */
-    int64_t join_ns;    /* How long it may run without joining; 0: no limit. */
-    bool disrupted;     /* Will be taken away soon: DisruptionTarget, a spot taint. */
-    bool has_notice;    /* Its node is certain to end within minutes. */
-    bool unschedulable; /* With OP_PENDING. */
+    int64_t since_ns;          /* When it entered the state. */
+    int64_t started_ns;        /* When it began to run (OP_RUNNING and later), else when it was made. */
+    bool ready;                /* Syncers: reachable. Learners: ready as Kubernetes has it; locally: running. */
+    bool connected;            /* Learners: every syncer counts it as connected. */
+    bool has_joined;           /* Learners: the syncers list it, even as one that has left. */
+    bool is_absent;            /* Learners: the syncers are heard, and do not list it. */
+    int64_t join_ns;           /* How long it may run without joining; 0: no limit. */
+    bool disrupted;            /* Will be taken away soon: DisruptionTarget, a spot taint. */
+    bool has_notice;           /* Its node is certain to end within minutes. */
+    bool unschedulable;        /* With OP_PENDING. */
+    bool must_yield;           /* A pod of higher priority needs its devices. */
+    bool awaits_claim;         /* With OP_PENDING: a ResourceClaim of it has not been created yet, */
+    const char *claim_refusal; /* because a quota has refused it with this message. Borrowed; NULL: none has. */
+    enum op_gpu_fault gpu_fault;
+    const char *faulty_node; /* With `gpu_fault`. Borrowed. */
     /* What autoscalers and the kubelet report (pod_events.h). */
     int64_t node_due_ns; /* With OP_PENDING: a node is on its way, until then at most; 0: none is. */
     bool is_refused;     /* With OP_PENDING: an autoscaler has said that it adds no node. */
@@ -409,6 +420,9 @@ enum op_reason {
     OP_REASON_SCRIPT_FAILED, /* Training is complete, but the main learner's script did not finish. */
     OP_REASON_EXPORT_FAILED, /* Only `diloco run` ends so. The operator keeps trying. */
     OP_REASON_IMAGE_DIFFERS,
+    OP_REASON_OTHER_POD_NEEDS_DEVICES,
+    OP_REASON_GPU_BROKEN,
+    OP_REASON_CLAIM_OVER_QUOTA,
     OP_REASON_COUNT
 };
 const char *op_reason_name(enum op_reason reason); /* "ScaleDown", ...: for conditions and events. */
@@ -455,6 +469,7 @@ struct op_change {
 
 struct op_plan_pool {
     uint32_t desired, running, connected;
+    uint32_t surplus;           /* Its learners with a node, beyond the regular ones. */
     uint32_t scavenged;         /* So many of `desired` are beyond the pool's replicas. */
     uint32_t lent, lent_before; /* Its replicas that have a substitute in its fallback pool; and before this call. */
     bool is_covered;            /* All that lack a node have one. */
@@ -548,6 +563,8 @@ void op_plan_on_quota_refusal(struct op_planner *planner, const struct op_change
                               const char *message, int64_t now_ns);
 /* Whether a quota has refused the last start of some wanted learner or of the evaluator. */
 bool op_planner_is_over_quota(const struct op_planner *planner);
+/* Whether a quota has refused the claim of this learner's or evaluator's last pod, and may do so again. */
+bool op_planner_awaits_claim_quota(struct op_planner *planner, const struct op_change *start);
 
 /* An instance was seen and is gone again, maybe both between two calls. */
 void op_plan_on_gone(struct op_planner *planner, enum op_kind kind, uint32_t id, uint64_t incarnation, int64_t now_ns);

@@ -117,7 +117,7 @@ void op_planner_decide_end(struct op_planner *planner)
     if (!planner->ending.is_ending && wanted->wish != OP_WISH_NONE) {
         stop_all(planner);
     }
-    if (!planner->ending.is_ending && wanted->deadline_ns > 0) {
+    if (!planner->ending.is_ending && wanted->deadline_ns > 0 && !planner->is_suspended) {
         int64_t until_ns = planner->started_ns + wanted->deadline_ns;
         if (planner->now_ns >= until_ns) {
             op_planner_end(planner, OP_JOB_FAILED, OP_REASON_DEADLINE_EXCEEDED);

@@ -146,6 +146,11 @@ static uint32_t join(const struct op_instance *first, uint32_t count, int64_t no
         sum.is_witness = sum.is_witness || pod->is_witness;
         sum.is_paused = sum.is_paused || pod->is_paused;
         sum.disrupted = sum.disrupted || pod->disrupted;
+        sum.must_yield = sum.must_yield || pod->must_yield;
+        sum.awaits_claim = sum.awaits_claim || pod->awaits_claim;
+        sum.claim_refusal = sum.claim_refusal != NULL ? sum.claim_refusal : pod->claim_refusal;
+        sum.faulty_node = pod->gpu_fault > sum.gpu_fault ? pod->faulty_node : sum.faulty_node;
+        sum.gpu_fault = DL_MAX(sum.gpu_fault, pod->gpu_fault);
         sum.has_notice = sum.has_notice || pod->has_notice;
         sum.unschedulable = sum.unschedulable || (pod->state == OP_PENDING && pod->unschedulable);
         sum.node_due_ns = DL_MAX(sum.node_due_ns, pod->node_due_ns);

@@ -18,6 +18,7 @@
 
 #define SECOND INT64_C(1000000000)
 #define CRASHES_TO_AVOID 3
+#define BROKEN_CRASHES 1000        /* A broken GPU counts as so many. No learner gives up the exclusion then. */
 #define SUSPECT_NS (1800 * SECOND) /* A node is forgiven this long after its last crash. */
 /* How long a learner may be unschedulable with nodes excluded, unless an autoscaler has promised it one. */
 #define ELSEWHERE_NS (30 * SECOND)
@@ -102,6 +103,15 @@ static bool can_wait(const struct op_planner *planner, const struct op_slot *slo
            !(slot->trial.is_updated && op_wanted_has_proven(planner->wanted, pool));
 }
 
+static bool has_broken_node(const struct op_planner *planner)
+{
+    bool has = false;
+    for (uint32_t i = 0; i < planner->suspect_count; i++) {
+        has = has || planner->suspects[i].crashes >= BROKEN_CRASHES;
+    }
+    return has;
+}
+
 /* A pod that excludes a node by name fits every other node that exists, but Karpenter buys none for it. So it gets a
  * second try in the form that Karpenter serves (objects_placement.c), before the exclusion is dropped. */
 static void withdraw_if_unschedulable(struct op_planner *planner, struct op_slot *slot)
@@ -112,7 +122,8 @@ static void withdraw_if_unschedulable(struct op_planner *planner, struct op_slot
         return;
     }
     bool tries_again = current->is_unsupported && !slot->placement.needed_new_node;
-    bool is_late = !can_wait(planner, slot) && op_planner_is_due(planner, current->since_ns + ELSEWHERE_NS) &&
+    bool is_late = !can_wait(planner, slot) && !has_broken_node(planner) &&
+                   op_planner_is_due(planner, current->since_ns + ELSEWHERE_NS) &&
                    !op_planner_awaits_node(planner, current);
     if ((tries_again || is_late) && op_planner_withdraw(planner, slot, OP_REASON_UNSCHEDULABLE)) {
         slot->placement.needs_new_node = tries_again;
@@ -126,6 +137,18 @@ static void withdraw_on_notice(struct op_planner *planner, struct op_slot *slot)
     const struct op_instance *current = slot->seen.current;
     if (current != NULL && current->has_notice && current->state != OP_TERMINATING && !op_slot_is_closed(slot) &&
         op_slot_is(slot, OP_SLOT_WANTED) && op_planner_withdraw(planner, slot, OP_REASON_NODE_TERMINATING)) {
+        op_planner_size_on_end(planner, slot, current);
+        op_backoff_on_interrupted(slot);
+    }
+}
+
+static void withdraw_from_broken_gpu(struct op_planner *planner, struct op_slot *slot)
+{
+    const struct op_instance *current = slot->seen.current;
+    if (op_slot_is_staying(slot) && current->gpu_fault != OP_GPU_SOUND &&
+        op_planner_withdraw(planner, slot, OP_REASON_GPU_BROKEN)) {
+        op_planner_blame_node(planner, current->faulty_node,
+                              current->gpu_fault == OP_GPU_BROKEN ? BROKEN_CRASHES : CRASHES_TO_AVOID, planner->now_ns);
         op_planner_size_on_end(planner, slot, current);
         op_backoff_on_interrupted(slot);
     }
@@ -174,6 +197,7 @@ void op_planner_heal(struct op_planner *planner)
         struct op_slot *slot = &planner->learners[i];
         withdraw_if_unschedulable(planner, slot);
         withdraw_on_notice(planner, slot);
+        withdraw_from_broken_gpu(planner, slot);
         retry(planner, slot);
     }
     retry(planner, &planner->evaluator);

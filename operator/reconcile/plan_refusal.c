@@ -6,6 +6,7 @@
 #include "common/mem.h"
 #include "operator/reconcile/admission.h"
 #include "operator/reconcile/plan_backoff.h"
+#include "operator/reconcile/plan_changes.h"
 #include "operator/reconcile/plan_slot.h"
 
 #define RETRY_NS INT64_C(5000000000) /* While other pods are being withdrawn for it. */
@@ -58,17 +59,41 @@ void op_refusal_forget(struct op_slot *slot)
 /* Whether a later start has got all its pods, or has failed for another reason. */
 static bool is_outdated(const struct op_slot *slot)
 {
-    return slot->life.incarnation > slot->refusal.incarnation && (slot->gang.is_whole || op_slot_is_closed(slot));
+    bool is_admitted = slot->gang.is_whole && (slot->seen.current == NULL || !slot->seen.current->awaits_claim);
+    return slot->life.incarnation > slot->refusal.incarnation && (is_admitted || op_slot_is_closed(slot));
+}
+
+bool op_planner_awaits_claim_quota(struct op_planner *planner, const struct op_change *start)
+{
+    const struct op_slot *slot = op_planner_slot(planner, start->kind, start->id);
+    return slot != NULL && slot->refusal.is_of_claim;
+}
+
+/* Kubernetes retries such a claim ever more slowly, and would give the quota to any pod. So the pod goes, as if it had
+ * been refused itself. */
+static void follow_claim(struct op_planner *planner, struct op_slot *slot)
+{
+    const struct op_instance *current = slot->seen.current;
+    if (op_slot_is_staying(slot) && current->claim_refusal != NULL &&
+        op_planner_withdraw(planner, slot, OP_REASON_CLAIM_OVER_QUOTA)) {
+        const struct op_change start = {.kind = slot->kind, .id = slot->id, .incarnation = current->incarnation};
+        op_plan_on_quota_refusal(planner, &start, 0, current->claim_refusal, planner->now_ns);
+        op_backoff_double(planner, &planner->wanted->limits, slot, true);
+        slot->refusal.is_of_claim = true;
+    }
 }
 
 static void follow(struct op_planner *planner, struct op_slot *slot)
 {
     bool is_learner = slot->kind == OP_LEARNER;
+    follow_claim(planner, slot);
     if (!op_slot_is_over_quota(slot)) {
         return;
     }
     if (!op_slot_is(slot, OP_SLOT_WANTED) || is_outdated(slot) ||
-        (is_learner ? slot->life.pool == OP_POOL_NONE : !planner->evaluation.has_work || op_slot_is_staying(slot))) {
+        (is_learner
+             ? slot->life.pool == OP_POOL_NONE
+             : !planner->evaluation.has_work || (op_slot_is_staying(slot) && !slot->seen.current->awaits_claim))) {
         op_refusal_forget(slot);
         return;
     }

@@ -76,6 +76,7 @@ struct op_slot_refusal {          /* Zero: no quota has refused its last start. 
     uint32_t rank;                /* The first of its pods that was refused. */
     uint64_t usage, limits;       /* As from op_quota_usage and op_quota_limits. */
     bool can_fit;                 /* The quota would admit it if other pods left. */
+    bool is_of_claim;             /* The quota admits the pod, and then refuses its ResourceClaim. */
 };
 
 struct op_slot_gang {

@@ -1,5 +1,5 @@
-/* Does the preemption that the scheduler omits: for devices of resource claims, among pods of one priority, and for a
- * pod that a ResourceQuota refuses.
+/* Does the preemption that the scheduler omits: among pods of one priority, for a pod that a ResourceQuota refuses, and
+ * for devices of resource claims if the operator may not read those.
  *
  * Nobody can say which pod is in the way, so those that rank lower go one at a time, the last first, until there is
  * room. If there is none even without them, they return, and the next attempt follows with exponential backoff. For
@@ -11,6 +11,7 @@
 
 #include "common/hash/hash.h"
 #include "common/mem.h"
+#include "operator/reconcile/plan_backoff.h"
 #include "operator/reconcile/plan_changes.h"
 #include "operator/reconcile/plan_ending.h"
 #include "operator/reconcile/plan_order.h"
@@ -320,8 +321,54 @@ static void serve_neighbors(struct op_planner *planner)
     planner->plan->room.has_leaver = victim != NULL || has_leaver(planner);
 }
 
+/* --- pods for which the scheduler preempts nothing (controller/reclaim.h) --- */
+
+static uint32_t surplus_of(const struct op_planner *planner, uint32_t pool)
+{
+    uint32_t placed = 0;
+    for (const struct op_slot *slot = planner->learners; slot < planner->learners + planner->learner_count; slot++) {
+        placed += op_slot_is_member(slot, pool) && op_slot_is_placed(slot);
+    }
+    placed -= DL_MIN(placed, op_pool_base_size(planner, pool));
+    return DL_MIN(placed, planner->scavenging[pool].extra);
+}
+
+/* The pool's pending learners go too, since they could take the first of the devices that are freed. */
+static void yield_devices(struct op_planner *planner, uint32_t pool)
+{
+    struct op_slot *end = planner->learners + planner->learner_count;
+    bool has_yielded = false;
+    for (struct op_slot *slot = planner->learners; slot < end; slot++) {
+        if (op_slot_is_member(slot, pool) && op_slot_is_placed(slot) && slot->seen.current->must_yield &&
+            surplus_of(planner, pool) > 0) {
+            give_way(planner, slot, OP_REASON_OTHER_POD_NEEDS_DEVICES);
+            has_yielded = true;
+        }
+    }
+    for (struct op_slot *slot = planner->learners; slot < end && has_yielded; slot++) {
+        if (op_slot_is_member(slot, pool) && !op_slot_is_placed(slot) &&
+            planner->scavenging[pool].extra > surplus_of(planner, pool)) {
+            give_way(planner, slot, OP_REASON_OTHER_POD_NEEDS_DEVICES);
+        }
+    }
+    planner->plan->pools[pool].surplus = planner->wanted->holds_learners ? 0 : surplus_of(planner, pool);
+}
+
+static void yield_evaluators_devices(struct op_planner *planner)
+{
+    struct op_slot *slot = &planner->evaluator;
+    if (op_slot_is_staying(slot) && slot->seen.current->must_yield &&
+        op_planner_withdraw(planner, slot, OP_REASON_OTHER_POD_NEEDS_DEVICES)) {
+        op_backoff_until(slot, planner->now_ns + planner->wanted->limits.backoff_max_ns);
+    }
+}
+
 void op_planner_yield(struct op_planner *planner)
 {
+    yield_evaluators_devices(planner);
+    for (uint32_t pool = 0; pool < planner->wanted->pool_count; pool++) {
+        yield_devices(planner, pool);
+    }
     static void (*const surveys[])(struct op_planner *, struct shortage *) = {
         [OP_TIER_EVALUATOR] = survey_evaluator, [OP_TIER_FIRST] = survey_first, [OP_TIER_REGULAR] = survey_regular};
     for (enum op_tier tier = OP_TIER_REGULAR; tier >= OP_TIER_EVALUATOR; tier--) {

@@ -387,10 +387,54 @@ static void read_image(const cJSON *object, struct op_pod *out)
         own = strcmp(text_of(item, "name"), op_kind_name(OP_LEARNER)) == 0 ? item : own;
     }
     out->image = op_image_read(own, container_status(dl_json_member(object, "status"), op_kind_name(OP_LEARNER)));
+    const cJSON *resources = dl_json_member(own, "resources");
+    out->has_devices = cJSON_GetArraySize(dl_json_member(resources, "claims")) > 0;
+    cJSON_ArrayForEach(item, dl_json_member(resources, "limits"))
+    {
+        out->has_devices = out->has_devices || (item->string != NULL && strchr(item->string, '/') != NULL);
+    }
     out->names_digest = strchr(text_of(own, "image"), '@') != NULL;
     out->unpinned_template = strtoull(text_of(annotations, OP_ANNOTATION_UNPINNED), NULL, 16);
     out->lacks_image_note = out->unpinned_template != 0 && out->image.origin != OP_IMAGE_UNKNOWN &&
                             strcmp(text_of(annotations, OP_ANNOTATION_IMAGE), out->image.digest) != 0;
+}
+
+int32_t op_pod_priority(const cJSON *pod_spec)
+{
+    return (int32_t)dl_json_double(pod_spec, "priority", 0);
+}
+
+static enum op_gpu_fault read_gpu_fault(const cJSON *container)
+{
+    enum op_gpu_fault fault = OP_GPU_SOUND;
+    const cJSON *resource, *device;
+    cJSON_ArrayForEach(resource, dl_json_member(container, "allocatedResourcesStatus"))
+    {
+        bool is_claimed = starts_with(text_of(resource, "name"), "claim:");
+        cJSON_ArrayForEach(device, dl_json_member(resource, "resources"))
+        {
+            if (dl_json_is(device, "health", "Unhealthy")) {
+                fault = DL_MAX(fault, is_claimed ? OP_GPU_BROKEN : OP_GPU_RETIRED);
+            }
+        }
+    }
+    return fault;
+}
+
+static void read_devices(const cJSON *object, struct op_pod *out)
+{
+    const cJSON *spec = dl_json_member(object, "spec"), *status = dl_json_member(object, "status"), *item;
+    const char *class = text_of(spec, "priorityClassName");
+    int templated = 0;
+    out->priority = op_pod_priority(spec);
+    out->priority_class = dl_hash64(class, strlen(class), 0);
+    out->gpu_fault = read_gpu_fault(container_status(status, op_kind_name(OP_LEARNER)));
+    cJSON_ArrayForEach(item, dl_json_member(spec, "resourceClaims"))
+    {
+        templated += dl_json_member(item, "resourceClaimTemplateName") != NULL;
+    }
+    out->awaits_claim =
+        out->node[0] == 0 && cJSON_GetArraySize(dl_json_member(status, "resourceClaimStatuses")) < templated;
 }
 
 static bool read_pod(const cJSON *object, bool is_spare, struct op_pod *out)
@@ -415,6 +459,7 @@ static bool read_pod(const cJSON *object, bool is_spare, struct op_pod *out)
     op_pod_read_state(object, out);
     read_agent(object, out);
     read_image(object, out);
+    read_devices(object, out);
     return true;
 }
 
@@ -514,6 +559,7 @@ bool op_node_read(const cJSON *object, struct op_node *out)
     copy(out->zone, sizeof out->zone, text_of(labels, OP_LABEL_ZONE));
     copy(out->architecture, sizeof out->architecture, text_of(labels, "kubernetes.io/arch"));
     copy(out->host, sizeof out->host, text_of(labels, "kubernetes.io/hostname"));
+    out->has_broken_gpu = dl_json_is(condition_of(status, "AcceleratedHardwareReady"), "status", "False"); /* EKS. */
     out->is_terminating = out->is_vanishing = has_azure_notice(status);
     cJSON_ArrayForEach(item, dl_json_member(spec, "taints"))
     {
@@ -576,10 +622,16 @@ static void set_end(const struct op_pod *pod, struct op_instance *out)
     }
 }
 
+enum op_gpu_fault op_pod_gpu_fault(const struct op_pod *pod, const struct op_node *node)
+{
+    return pod->has_devices && node != NULL && node->has_broken_gpu ? OP_GPU_BROKEN : pod->gpu_fault;
+}
+
 bool op_pod_keeps_node(const struct op_pod *pod, const struct op_node *node)
 {
     return op_end_reason_find(pod->reason, "") == NULL && pod->node[0] != 0 && !pod->was_refused && !pod->is_leaving &&
-           !pod->is_disrupted && pod->phase != OP_POD_UNKNOWN && (node == NULL || node->is_usable);
+           !pod->is_disrupted && pod->phase != OP_POD_UNKNOWN && op_pod_gpu_fault(pod, node) == OP_GPU_SOUND &&
+           (node == NULL || node->is_usable);
 }
 
 /* Whether a pod is lost with its node. While the learner still talks to the syncers it lives, whatever is said of its
@@ -667,6 +719,9 @@ void op_pod_instance(const struct op_pod *pod, const struct op_pod_context *cont
         .disrupted = pod->is_disrupted || (context->node != NULL && context->node->is_vanishing),
         .has_notice = has_notice(pod, context->node),
         .unschedulable = pod->is_unschedulable,
+        .awaits_claim = pod->awaits_claim && !pod->is_leaving,
+        .gpu_fault = op_pod_gpu_fault(pod, context->node),
+        .faulty_node = pod->node,
         .restarts = pod->restarts,
         .may_return = is_beyond_restarts(pod) || (pod->is_done && pod->phase == OP_POD_RUNNING),
         .node = pod->node,

@@ -40,6 +40,11 @@ struct op_pod {
     uint64_t unpinned_template; /* Its op_template_revision, if it names its image by a tag; otherwise 0. */
     bool lacks_image_note;      /* It has yet to be told that image's digest. */
     bool names_digest;
+    int32_t priority;
+    uint64_t priority_class;     /* A digest of its name. */
+    bool has_devices;            /* Our container requests some. */
+    bool awaits_claim;           /* One of its ResourceClaims has yet to be created from its template. */
+    enum op_gpu_fault gpu_fault; /* As its kubelet reports it. */
     uint32_t grace_seconds;
     char hostname[48];
     char uid[OP_POD_UID_MAX], job_uid[OP_POD_UID_MAX];
@@ -106,6 +111,7 @@ struct op_node {
     bool is_vanishing;   /* A taint or condition says that it is about to be taken away. */
     bool is_terminating; /* The provider has given its final notice. */
     int64_t notice_ns;   /* When the operator first saw that, by the wall clock. Not set by op_node_read. */
+    bool has_broken_gpu; /* A condition says so. */
     bool is_shut_down;   /* It is not ready, and the cloud provider or an administrator confirms that it is off. */
     int64_t since_ns;    /* When `is_ready` last changed. */
     uint64_t capacity;   /* A digest of what can be allocated. */
@@ -119,6 +125,10 @@ bool op_node_changes_capacity(const struct op_node *before, const struct op_node
 /* Whether this is a syncer on a node that has stopped responding. `node` NULL: unknown. A StatefulSet does not replace
  * such a pod, since the process may still be writing to its volume. */
 bool op_syncer_is_stranded(const struct op_pod *pod, const struct op_node *node);
+
+/* What the kubelet or the node says of the pod's GPUs. `node` NULL: unknown. */
+enum op_gpu_fault op_pod_gpu_fault(const struct op_pod *pod, const struct op_node *node);
+int32_t op_pod_priority(const cJSON *pod_spec);
 
 /* Whether the pod has a node on which a successor could run. `node` NULL: unknown. */
 bool op_pod_keeps_node(const struct op_pod *pod, const struct op_node *node);

@@ -119,7 +119,8 @@ static bool add_others(struct op_pod_events *events, const cJSON *event, int64_t
     if (is_failure(reason) == is_failure(events->other_reason) ? at_ns >= events->other_ns : is_failure(reason)) {
         events->other_ns = at_ns;
         snprintf(events->other_reason, sizeof events->other_reason, "%s", reason);
-        snprintf(events->other, sizeof events->other, "%s", dl_json_text(event, "message", ""));
+        const char *message = dl_json_text(event, "message", ""), *quota = strstr(message, "exceeded quota");
+        snprintf(events->other, sizeof events->other, "%s", quota != NULL ? quota : message);
     }
     return true;
 }
@@ -176,6 +177,8 @@ bool op_pod_is_coming(const struct op_pod *pod, const struct op_pod_events *even
 
 void op_pod_events_apply(const struct op_pod_events *events, struct op_instance *instance)
 {
+    bool is_refused = strcmp(events->other_reason, "FailedResourceClaimCreation") == 0 && instance->awaits_claim;
+    instance->claim_refusal = is_refused ? strstr(events->other, "exceeded quota") : NULL;
     instance->node_due_ns = op_pod_events_node_due_ns(events);
     instance->is_refused = instance->state == OP_PENDING && op_pod_events_is_refused(events);
     instance->is_unsupported = instance->is_refused && strstr(events->refusal, "matchFields") != NULL;

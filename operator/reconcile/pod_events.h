@@ -29,7 +29,7 @@ struct op_pod_events {                    /* Zero: nothing was reported. */
     char warning_reason[OP_POD_REASON_MAX], warning[OP_POD_MESSAGE_MAX];
     /* Another controller's last warning, such as FailedAttachVolume. It may be sent only once. */
     int64_t other_ns;
-    char other_reason[OP_POD_REASON_MAX], other[OP_POD_MESSAGE_MAX];
+    char other_reason[OP_POD_REASON_MAX], other[OP_POD_MESSAGE_MAX + 80]; /* A quota names its resource three times. */
     int64_t attached_ns; /* When the volume that this warning names was attached after all. */
 };
 

@@ -202,7 +202,10 @@ static const char output_reader[] =
     "\"metadata\":{\"labels\":{\"" OP_LABEL_MANAGED_BY "\":\"kubectl-diloco\",\"sidecar.istio.io/inject\":\"false\"},"
     "\"annotations\":{\"linkerd.io/inject\":\"disabled\"}},"
     "\"spec\":{\"restartPolicy\":\"Never\",\"automountServiceAccountToken\":false,"
-    "\"tolerations\":[{\"operator\":\"Exists\",\"effect\":\"NoSchedule\"}],"
+    /* The last two match no taint. They keep Kubernetes from adding tolerations that would admit a dead node. */
+    "\"tolerations\":[{\"operator\":\"Exists\",\"effect\":\"NoSchedule\"},"
+    "{\"key\":\"node.kubernetes.io/not-ready\",\"value\":\"none\",\"effect\":\"NoExecute\"},"
+    "{\"key\":\"node.kubernetes.io/unreachable\",\"value\":\"none\",\"effect\":\"NoExecute\"}],"
     "\"securityContext\":{\"runAsNonRoot\":true,\"seccompProfile\":{\"type\":\"RuntimeDefault\"}},"
     "\"containers\":[{\"name\":\"" OP_COMPONENT_EXPORT "\",\"command\":[\"/usr/bin/diloco-export\"],"
     "\"imagePullPolicy\":\"IfNotPresent\",\"terminationMessagePolicy\":\"FallbackToLogsOnError\","

@@ -31,6 +31,7 @@
 #include "operator/reconcile/pod.h"
 #include "operator/reconcile/syncer_set.h"
 #include "operator/render/autosize.h"
+#include "operator/render/gpus.h"
 
 #define OP_SYNCER_PORT 7000 /* The protocol, and all that the health port has. */
 #define OP_HEALTH_PORT 7001 /* /healthz /readyz /metrics /status, plain HTTP. */
@@ -78,6 +79,8 @@ struct op_render {
     const char *avoided_hosts[OP_SUSPECT_NODES_MAX]; /* Their host names. Needed only with `needs_new_node`. */
     uint32_t avoided_count;
     bool needs_new_node, leaves_zone; /* As in op_change. */
+    bool may_not_preempt;             /* For a learner's pod under fair shares. */
+    uint32_t least_share;             /* Likewise: a learner with a lower number gets the class of this one. */
     bool has_one_zone;                /* The cluster's nodes are known, and do not differ in their zones. */
     const char *kept_node;            /* For a learner's pod: the node that it prefers; NULL: none. */
     const struct op_pod *first_kept;  /* For a learner's pod: its rank 0, if that stays from an earlier incarnation. */
@@ -88,6 +91,7 @@ struct op_render {
     bool has_trained;                 /* For OP_OWNED_SPEC: a round has been merged. */
     bool is_provisional;              /* For OP_OWNED_SPEC: the syncers may still be replaced. */
     uint32_t range_violations;        /* What a LimitRange has objected to in such pods (admission.h). */
+    struct op_device_catalog catalog;
 };
 
 /* Renders an owned object as JSON. Only OP_OWNED_TOKEN reads `token`, only OP_OWNED_SET reads `syncers`, its replicas.
@@ -103,6 +107,12 @@ DL_MUST_CHECK enum dl_rc op_render_pod(const struct op_render *render, const str
 char *op_render_stop_order(const struct op_pod *pod, uint32_t grace_seconds);
 char *op_render_run_order(const struct op_render *render, const struct op_pod *pod, const struct op_pod_id *as,
                           int64_t wall_ns);
+
+/* Renders the ResourceClaimTemplate that the evaluator script's pod names, and writes its name. The caller frees it.
+ * NULL: that pod needs none of its own. */
+char *op_render_evaluator_claim(const struct op_render *render, char name[OP_CHILD_NAME_MAX]);
+/* Whether a scavenged learner's pod lacks the class that fair shares would give it. */
+bool op_pod_predates_shares(const struct op_object_options *options, const struct op_pod *pod);
 
 /* Renders a merge patch that tells a pod its image's digest. The caller frees it; NULL: no memory. */
 char *op_render_image_note(const struct op_pod *pod);

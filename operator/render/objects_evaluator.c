@@ -1,4 +1,5 @@
 /* Turns a learner's template into the pod of the built-in evaluator, or into that of a user's evaluator script. */
+#include <stdio.h>
 #include <string.h>
 
 #include "common/mem.h"
@@ -75,30 +76,77 @@ static bool has_claims(const cJSON *container)
     return cJSON_GetArraySize(dl_json_member(dl_json_member(container, "resources"), "claims")) > 0;
 }
 
-/* A pod reserves the devices of all its containers and claims, so the helpers must not keep the learner's. */
-static void set_resources(const char *resources_json, cJSON *spec, cJSON *container)
+static bool has_devices(const cJSON *container)
+{
+    return op_gpus_of(&(struct op_device_catalog){}, NULL, container).has_devices;
+}
+
+/* CUDA images set this to "all", so under NVIDIA's runtime class the container would see other pods' GPUs. */
+static void hide_gpus(cJSON *container)
+{
+    cJSON *variables = op_tree_array(container, "env");
+    cJSON_Delete(cJSON_DetachItemViaPointer(variables, op_tree_named(variables, "NVIDIA_VISIBLE_DEVICES")));
+    op_render_variable(container, "NVIDIA_VISIBLE_DEVICES", "void", NULL);
+}
+
+/* A pod reserves the devices of all its containers and claims, so the helpers must not keep the learner's. Returns
+ * what op_gpus_keep_one does. */
+static cJSON *set_resources(const struct op_render *render, cJSON *spec, cJSON *container)
 {
     static const char *const lists[] = {"containers", "initContainers"};
+    const char *resources_json = render->spec->evaluator.resources_json;
+    bool had_devices = has_devices(container);
+    char prefix[OP_CHILD_NAME_MAX];
+    cJSON *template = NULL;
+    snprintf(prefix, sizeof prefix, "%.45s-evaluator-%.8s", render->spec->name, render->job_uid);
     if (resources_json != NULL) {
         op_tree_set(container, "resources", cJSON_Parse(resources_json));
         cJSON_DeleteItemFromObjectCaseSensitive(spec, "resources");
     } else {
-        op_render_one_accelerator(container);
+        template = op_gpus_keep_one(&render->catalog, prefix, spec, container);
     }
     for (size_t i = 0; i < DL_COUNT_OF(lists); i++) {
         cJSON *other;
         cJSON_ArrayForEach(other, dl_json_member(spec, lists[i]))
         {
-            if (other != container) {
+            if (other != container && has_devices(other)) {
                 drop_accelerators(other);
+                hide_gpus(other);
             }
         }
     }
-    if (!has_claims(container)) { /* The number of processes then follows from the accelerators. */
+    if (had_devices && !has_devices(container)) {
+        hide_gpus(container);
+    }
+    if (!has_claims(container) || template != NULL) { /* The number of processes then follows from the accelerators. */
         cJSON *variables = op_tree_array(container, "env");
-        cJSON_Delete(cJSON_DetachItemViaPointer(variables, op_tree_named(variables, "PET_NPROC_PER_NODE")));
+        cJSON_Delete(cJSON_DetachItemViaPointer(variables, op_tree_named(variables, OP_ENV_PROCESSES)));
+    }
+    if (template != NULL) { /* The catalog may not have it yet. */
+        op_render_variable(container, OP_ENV_PROCESSES, "1", NULL);
+    } else if (!has_claims(container)) {
         cJSON_DeleteItemFromObjectCaseSensitive(spec, "resourceClaims");
     }
+    return template;
+}
+
+char *op_render_evaluator_claim(const struct op_render *render, char name[OP_CHILD_NAME_MAX])
+{
+    DL_AUTO_JSON cJSON *pool = cJSON_Parse(render->spec->learners.pools[0].template_json);
+    cJSON *spec = op_tree_object(pool, "spec");
+    DL_AUTO_JSON cJSON *template = render->spec->evaluator.command.count > 0
+                                       ? set_resources(render, spec, op_render_container(spec, "learner"))
+                                       : NULL;
+    if (template == NULL) {
+        return NULL;
+    }
+    cJSON *metadata = op_tree_object(template, "metadata");
+    snprintf(name, OP_CHILD_NAME_MAX, "%s", dl_json_text(metadata, "name", ""));
+    op_tree_text(template, "apiVersion", "resource.k8s.io/v1");
+    op_tree_text(template, "kind", "ResourceClaimTemplate");
+    op_render_labels(render, op_tree_object(metadata, "labels"), op_kind_name(OP_EVALUATOR));
+    op_render_owner(render, metadata);
+    return cJSON_PrintUnformatted(template);
 }
 
 /* The container keeps the name "learner", to which the rest of the template may refer. */
@@ -107,7 +155,7 @@ void op_render_script_evaluator(const struct op_render *render, cJSON *root)
     const struct dl_pool_spec *pool = &render->spec->learners.pools[0];
     cJSON *spec = op_tree_object(root, "spec"), *container = op_render_container(spec, "learner");
     replace_command(&render->spec->evaluator.command, container);
-    set_resources(render->spec->evaluator.resources_json, spec, container);
+    cJSON_Delete(set_resources(render, spec, container));
     op_render_drop_hooks(container);
     cJSON_DeleteItemFromObjectCaseSensitive(container, "ports");
     op_render_spot_tolerations(spec, pool->scavenge.enabled);

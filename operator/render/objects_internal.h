@@ -120,7 +120,6 @@ void op_render_init_resources(const cJSON *learner, cJSON *init);
 /* Adds the requests and tolerations that a trainer needs for its accelerators, and hides those that it has not asked
  * for. */
 void op_render_trainer_resources(const struct op_render *render, cJSON *spec, cJSON *container);
-void op_render_one_accelerator(cJSON *container); /* Lowers its number of GPUs to one. */
 /* Adds what PyTorch expects of its container. */
 void op_render_trainer(const struct op_render *render, cJSON *spec, cJSON *container);
 /* Moves the container's first `template_count` variables, which came from the template, behind ours. */

@@ -2,6 +2,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "common/hash/hash.h"
 #include "common/mem.h"
 #include "common/text/json.h"
 #include "operator/reconcile/pod.h"
@@ -306,6 +307,13 @@ static void set_priority(const struct op_render *render, uint32_t step, bool may
     op_tree_text(spec, "priorityClassName", render->options->has_fair_shares && step < SHARE_STEPS ? name : low);
 }
 
+bool op_pod_predates_shares(const struct op_object_options *options, const struct op_pod *pod)
+{
+    const char *low = options->scavenge_priority_class;
+    return options->has_fair_shares && low != NULL && low[0] != 0 && share_step(pod->id) < SHARE_STEPS &&
+           pod->priority_class == dl_hash64(low, strlen(low), 0);
+}
+
 void op_render_low_priority(const struct op_render *render, cJSON *spec)
 {
     set_priority(render, SHARE_STEPS, false, spec);
@@ -351,6 +359,7 @@ void op_render_learner_placement(const struct op_render *render, const struct op
     }
     op_render_spot_tolerations(spec, pool->scavenge.enabled);
     if (pool->scavenge.enabled) {
-        set_priority(render, pod->is_spare ? SHARE_STEPS : share_step(pod->id), can_use_any_room(pool), spec);
+        set_priority(render, pod->is_spare ? SHARE_STEPS : share_step(DL_MAX(pod->id, render->least_share)),
+                     can_use_any_room(pool) && !render->may_not_preempt, spec);
     }
 }

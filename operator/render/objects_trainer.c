@@ -1,13 +1,13 @@
 /* Renders the environment that a custom trainer needs in its container: resources for its accelerators,
  * torchrun's process count, shared memory, a user name and writable caches. Whatever the template sets wins. */
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "common/env.h"
 #include "common/mem.h"
 #include "common/text/json.h"
 #include "operator/reconcile/admission.h"
+#include "operator/reconcile/devices.h"
 #include "operator/render/objects_internal.h"
 #include "operator/render/resources.h"
 
@@ -15,49 +15,31 @@
 #define MILLICORES_EACH 500
 #define MIB_EACH 2048
 
-/* Accelerators for which torchrun should start a process each. */
-static const char *const accelerators[] = {
-    "nvidia.com/gpu", "amd.com/gpu", "gpu.intel.com/i915", "gpu.intel.com/xe", "habana.ai/gaudi",
-};
-
-static double count_accelerators(const cJSON *container)
-{
-    double count = 0;
-    for (size_t i = 0; i < DL_COUNT_OF(accelerators); i++) {
-        count += op_container_request(container, accelerators[i]);
-    }
-    return count;
-}
-
-void op_render_one_accelerator(cJSON *container)
-{
-    for (size_t i = 0; i < DL_COUNT_OF(accelerators); i++) {
-        if (op_container_request(container, accelerators[i]) > 1) {
-            cJSON *resources = op_tree_object(container, "resources");
-            cJSON_DeleteItemFromObjectCaseSensitive(op_tree_object(resources, "requests"), accelerators[i]);
-            op_tree_number(op_tree_object(resources, "limits"), accelerators[i], 1);
-        }
-    }
-}
-
 /* Nodes with devices are usually tainted with the resource's name, and the admission plugin that tolerates this is
- * optional. Returns whether the container has any such resource. */
-static bool tolerate_devices(cJSON *spec, const cJSON *container)
+ * optional. A class or a claim does not say whose GPUs it means. */
+static void tolerate_devices(cJSON *spec, const cJSON *container)
 {
-    bool has_any = false;
-    const cJSON *limit;
-    cJSON_ArrayForEach(limit, dl_json_member(dl_json_member(container, "resources"), "limits"))
+    const cJSON *resources = dl_json_member(container, "resources"), *limit;
+    bool has_any_vendor = cJSON_GetArraySize(dl_json_member(resources, "claims")) > 0;
+    cJSON_ArrayForEach(limit, dl_json_member(resources, "limits"))
     {
         const char *name = limit->string;
-        if (name != NULL && strchr(name, '/') != NULL && op_container_request(container, name) > 0) {
+        if (name == NULL || strchr(name, '/') == NULL || op_container_request(container, name) <= 0) {
+            continue;
+        }
+        if (strncmp(name, OP_CLASS_RESOURCE, strlen(OP_CLASS_RESOURCE)) == 0) {
+            has_any_vendor = true;
+        } else {
             op_render_toleration(spec, name, "NoSchedule", 0);
-            if (strncmp(name, "nvidia.com/", strlen("nvidia.com/")) == 0) { /* Also for a part of a GPU. */
-                op_render_toleration(spec, "nvidia.com/gpu", "NoSchedule", 0);
-            }
-            has_any = true;
+        }
+        if (strncmp(name, "nvidia.com/", strlen("nvidia.com/")) == 0) { /* Also for a part of a GPU. */
+            op_render_toleration(spec, "nvidia.com/gpu", "NoSchedule", 0);
         }
     }
-    return has_any;
+    if (has_any_vendor) {
+        op_render_toleration(spec, "nvidia.com/gpu", "NoSchedule", 0);
+        op_render_toleration(spec, "amd.com/gpu", "NoSchedule", 0);
+    }
 }
 
 /* A limit implies an equal request. */
@@ -73,19 +55,12 @@ static void request(cJSON *container, const char *resource, double amount, const
 
 void op_render_trainer_resources(const struct op_render *render, cJSON *spec, cJSON *container)
 {
-    bool has_devices = tolerate_devices(spec, container);
-    double count = count_accelerators(container);
-    /* The pod does not say what a resource claim holds. Its process count is the best estimate of its GPUs. */
-    if (count == 0 && cJSON_GetArraySize(dl_json_member(dl_json_member(container, "resources"), "claims")) > 0) {
-        const cJSON *processes = op_tree_named(dl_json_member(container, "env"), "PET_NPROC_PER_NODE");
-        count = (double)strtol(dl_json_text(processes, "value", ""), NULL, 10);
-        op_render_toleration(spec, "nvidia.com/gpu", "NoSchedule", 0);
-        op_render_toleration(spec, "amd.com/gpu", "NoSchedule", 0);
-        has_devices = true;
-    }
+    struct op_gpus gpus = op_gpus_of(&render->catalog, spec, container);
+    bool has_devices = gpus.has_devices;
+    tolerate_devices(spec, container);
     /* Without requests the pod is evicted first, and a quota refuses it. A LimitRange that objects has defaults. */
     if (has_devices && render->range_violations == 0 && dl_json_member(spec, "resources") == NULL) {
-        count = DL_MAX(count, 1.0);
+        double count = DL_MAX(gpus.count, 1u);
         request(container, "cpu", count * MILLICORES_EACH, "m");
         request(container, "memory", count * MIB_EACH, "Mi");
     }
@@ -96,20 +71,30 @@ void op_render_trainer_resources(const struct op_render *render, cJSON *spec, cJ
     }
 }
 
-static void add_process_count(cJSON *container)
+/* With "auto", torchrun counts the GPUs that the container has got. */
+static void add_process_count(const struct op_render *render, const cJSON *spec, cJSON *container)
 {
-    char number[24];
-    double count = count_accelerators(container);
-    if (count >= 1) {
-        snprintf(number, sizeof number, "%g", count);
-        op_render_variable(container, "PET_NPROC_PER_NODE", number, NULL);
+    char number[16];
+    struct op_gpus gpus = op_gpus_of(&render->catalog, spec, container);
+    snprintf(number, sizeof number, "%u", gpus.count);
+    if (gpus.count > 0 || gpus.is_open) {
+        op_render_variable(container, OP_ENV_PROCESSES, gpus.is_open ? "auto" : number, NULL);
     }
 }
 
-/* NCCL and DataLoader workers need far more than the runtime's 64 MB. The pod's memory limit bounds this volume. */
+static bool selects_mps(const cJSON *spec)
+{
+    const cJSON *selector = dl_json_member(spec, "nodeSelector");
+    return dl_json_is(selector, "nvidia.com/gpu.sharing-strategy", "mps") ||
+           dl_json_is(selector, "nvidia.com/mps.capable", "true");
+}
+
+/* NCCL and DataLoader workers need far more than the runtime's 64 MB. The pod's memory limit bounds this volume. With
+ * MPS, the device plugin mounts its own there. */
 static void add_shared_memory(cJSON *spec, cJSON *container)
 {
-    if (!dl_json_bool(spec, "hostIPC", false) && op_render_mount(container, "diloco-shm", "/dev/shm", false) != NULL) {
+    if (!dl_json_bool(spec, "hostIPC", false) && !selects_mps(spec) &&
+        op_render_mount(container, "diloco-shm", "/dev/shm", false) != NULL) {
         op_tree_text(op_tree_object(op_render_volume(spec, "diloco-shm"), "emptyDir"), "medium", "Memory");
     }
 }
@@ -141,7 +126,7 @@ void op_render_trainer(const struct op_render *render, cJSON *spec, cJSON *conta
     if (render->spec->invitation[0] == 0 && !op_spec_is_built_in(render->spec)) {
         op_render_variable(container, DL_ENV_ARTIFACTS, "1", NULL);
     }
-    add_process_count(container);
+    add_process_count(render, spec, container);
     add_shared_memory(spec, container);
     add_home(render, spec, container);
 }

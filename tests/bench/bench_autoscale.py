@@ -31,6 +31,7 @@ SHAPES = {"gpu": (1, 1), "node": (8, 1), "two_nodes": (8, 2)}  # The GPUs of a p
 LOADS = (60, 80, 95)
 SHARED_SEEDS = range(1, 4)
 EQUAL_JOBS, UNEQUAL_JOBS = ("8:8",) * 3, ("1:8", "8:8", "8:8")  # The GPUs of a learner, and the most learners.
+DRA_JOBS = ("1:64", "8:8")
 JOBS_LOADS = (0, 30, 80)
 CLUSTER_GPUS = 64
 
@@ -89,6 +90,15 @@ def compare_policies(build: pathlib.Path, load: int) -> list[dict[str, Any]]:
             figure(f"fair_total_{load}", sum(fair) / sum(default), "share")]
 
 
+def compare_dra(build: pathlib.Path, job: str, load: int) -> tuple[float, int]:
+    """Return the GPU time that trains with DRA over that without, and the longest wait of another team's pod."""
+    plain, dra = ([subprocess.run([build / "tools/jobs_day", policy, str(load), str(seed), job], stdout=subprocess.PIPE,
+                                  text=True, check=True).stdout.split() for seed in SHARED_SEEDS]
+                  for policy in ("default", "dra"))
+    print(f"job {job}, load {load} %: GPU seconds {plain}, and with DRA, beside the longest wait, {dra}", flush=True)
+    return sum(int(day[0]) for day in dra) / sum(int(day[0]) for day in plain), max(int(day[1]) for day in dra)
+
+
 def paid_hours(build: pathlib.Path, obstacle: str) -> float:
     hours = [play(build, obstacle, autoscaler, STUCK_NODES)["paid"] / 3600 for autoscaler in AUTOSCALERS]
     print(f"{obstacle}: node hours {[round(paid, 1) for paid in hours]}", flush=True)
@@ -114,6 +124,8 @@ def main() -> None:
             shares = pool.map(functools.partial(play_shared, build, shape), LOADS)
             lines.append(figure(f"shared_hours_{shape}", min(shares), "share"))
         lines += itertools.chain.from_iterable(pool.map(functools.partial(compare_policies, build), JOBS_LOADS))
+        shares, waits = zip(*pool.map(lambda case: compare_dra(build, *case), itertools.product(DRA_JOBS, LOADS)))
+        lines += [figure("dra_hours", min(shares), "share"), figure("dra_wait", max(waits), "seconds")]
         lines.append(figure("unequal_jobs_hours", sum(play_jobs(build, "default", 0, UNEQUAL_JOBS)), "share"))
         hours = pool.map(functools.partial(paid_hours, build), START_ERRORS)
         lines.append(figure("stuck_node_hours", max(hours), "hours"))

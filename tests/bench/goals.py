@@ -50,6 +50,8 @@ GATES = {
         **at_most("fallback_boots", 2, "time from a reported stock-out to full strength, in boot times"),
         **at_least("shared_hours_gpu shared_hours_node shared_hours_two_nodes", 0.95,
                    "GPU time trained in a shared cluster, to a low-priority Deployment"),
+        **at_least("dra_hours", 0.9, "GPU time trained in a shared cluster with DRA, to that without"),
+        **at_most("dra_wait", 75, "longest wait of another team's pod with DRA, with 15 s of grace period"),
         **at_least("unequal_jobs_hours", 0.9,
                    "share of an empty cluster that jobs of small and large learners train on"),
         **at_least("poorest_job_fair_0", 0.45,

@@ -1,23 +1,28 @@
 """Follows the manual's recipes for several jobs under the real scheduler. Nodes and syncers are mocks (bench/zoned.py),
-so this needs root but no cluster."""
+so this needs root but no cluster. Each scenario runs with a device plugin's GPUs, and with DRA devices in all three
+ways to request them."""
 import asyncio
-import functools
 import os
 import pathlib
 import re
 import subprocess
 import sys
+import time
 
 import yaml
 
 sys.path.insert(0, str(pathlib.Path(__file__).parent / "bench"))
 import zoned
 from lib.kube import check, main
+from plane import GATES
 from zoned import GPU, ROOT
 
 BUILD = pathlib.Path(sys.argv[sys.argv.index("--build") + 1] if "--build" in sys.argv else "build/release").resolve()
 RECIPES = (ROOT / "docs/kubernetes-reference.md").read_text().split("### Several jobs")[1]
 CLASSES = "/apis/scheduling.k8s.io/v1/priorityclasses"
+DEVICES, CLASS = "/apis/resource.k8s.io/v1", "gpu.nvidia.com"
+RESOURCES = {"plugin": GPU, "resource": GPU, "class": f"deviceclass.resource.kubernetes.io/{CLASS}", "claim": None}
+SCENARIOS = []
 
 
 def job_of(pod):
@@ -26,6 +31,41 @@ def job_of(pod):
 
 class Team(zoned.Cluster):
     asked = None  # The job whose syncer is answering.
+    way = "plugin"
+
+    async def add_devices(self):
+        """Moves the nodes' GPUs into ResourceSlices."""
+        await self.api.must("POST", f"{DEVICES}/deviceclasses",
+                            {"metadata": {"name": CLASS}, "spec": {"extendedResourceName": GPU}})
+        for node in self.nodes:
+            await self.api.must("PATCH", f"/api/v1/nodes/{node}/status",
+                                {"status": {"capacity": {GPU: None}, "allocatable": {GPU: None}}}, zoned.MERGE)
+            if "-gpu-" in node:
+                await self.api.must("POST", f"{DEVICES}/resourceslices", {"metadata": {"name": node}, "spec": {
+                    "driver": CLASS, "nodeName": node, "pool": {"name": node, "generation": 1, "resourceSliceCount": 1},
+                    "devices": [{"name": f"gpu-{number}"} for number in range(8)]}})
+
+    async def pod_spec(self, gpus, space):
+        container = {"name": "learner", "image": "trainer:1", "command": ["train"]}
+        if self.way != "claim":
+            return {"containers": [container | {"resources": {"limits": {RESOURCES[self.way]: gpus}}}]}
+        request = {"name": "gpus", "exactly": {"deviceClassName": CLASS, "count": gpus}}
+        await self.api.must("POST", f"{DEVICES}/namespaces/{space}/resourceclaimtemplates", {
+            "metadata": {"name": f"gpus-{gpus}"}, "spec": {"spec": {"devices": {"requests": [request]}}}}, fine=(409,))
+        return {"containers": [container | {"resources": {"claims": [{"name": "gpus"}]}}],
+                "resourceClaims": [{"name": "gpus", "resourceClaimTemplateName": f"gpus-{gpus}"}]}
+
+    async def add_other_teams_pod(self, name, gpus, **more):
+        spec = await self.pod_spec(gpus, "default") | {"tolerations": [{"operator": "Exists"}], **more}
+        await self.api.must("POST", "/api/v1/namespaces/default/pods",
+                            {"metadata": {"name": name, "labels": {"team": "other"}}, "spec": spec})
+
+    def others(self):
+        return {pod["metadata"]["name"] for pod in self.pods.values()
+                if pod["metadata"]["namespace"] == "default" and pod["spec"].get("nodeName")}
+
+    def learners(self):
+        return {pod["metadata"]["uid"] for pod in self.running("learner")}
 
     def of_role(self, name):
         return [pod for pod in super().of_role(name) if self.asked in (None, job_of(pod))]
@@ -44,24 +84,35 @@ class Team(zoned.Cluster):
         await self.until(f"the jobs have {counts} learners",
                          lambda: all(self.count(job) == counts[job] for job in counts))
 
-    async def add_job(self, name, gpus, most, **more):
-        container = {"name": "learner", "image": "trainer:1", "command": ["train"],
-                     "resources": {"limits": {GPU: gpus}}}
-        pool = {"name": "idle", "scavenge": {"max": most, "cooldownSeconds": 1},
-                "template": {"spec": {"containers": [container], **more}}}
+    async def add_job(self, name, gpus, most, is_regular=False, **more):
+        pool = {"name": "main", "template": {"spec": await self.pod_spec(gpus, self.space) | more},
+                **({"replicas": most} if is_regular else {"scavenge": {"max": most, "cooldownSeconds": 1}})}
         await self.submit({"apiVersion": "diloco.dev/v1alpha1", "kind": "DecoupledDiLoCoJob",
                            "metadata": {"name": name},
                            "spec": {"training": {"tokenBudget": 10**12}, "learners": {"min": 0, "pools": [pool]}}})
 
 
 def scenario(*arguments):
-    async def on_eight_nodes(steps, team):
-        await team.add_nodes("a", 1, cpu=64, gib=512)
-        await team.add_nodes("a", 8, cpu=96, gib=1024, gpus=8)
-        await steps(team)
+    def in_one_way(steps, way):
+        async def on_eight_nodes(team):
+            team.way = way
+            team.plane.start("devices", [
+                team.plane.bin / "kube-controller-manager", f"--kubeconfig={team.plane.kubeconfig}", GATES,
+                "--leader-elect=false", "--secure-port=0",
+                "--controllers=resourceclaim-controller,resourcequota-controller"])
+            await team.add_nodes("a", 1, cpu=64, gib=512)
+            await team.add_nodes("a", 8, cpu=96, gib=1024, gpus=8)
+            if way != "plugin":
+                await team.add_devices()
+            await steps(team)
 
-    return lambda steps: functools.wraps(steps)(
-        lambda: zoned.run(BUILD, functools.partial(on_eight_nodes, steps), Team, arguments))
+        def run():
+            zoned.run(BUILD, on_eight_nodes, Team, arguments)
+
+        run.__name__ = f"{steps.__name__}_by_{way}"
+        return run
+
+    return lambda steps: SCENARIOS.extend(in_one_way(steps, way) for way in RESOURCES)
 
 
 async def favor(team, most):
@@ -99,8 +150,39 @@ async def small_learners_fill_a_node_and_a_favored_job_takes_its_gpus(team):
     await team.have(one=4, two=4, large=4, main=3)
 
 
+@scenario()
+async def another_teams_pod_gets_only_what_it_needs(team):
+    await team.add_job("steady", 8, 1, is_regular=True)
+    await team.add_job("idle", 4, 14)
+    await team.have(steady=1, idle=14)
+    before = team.learners()
+    ranks = {zoned.variable(pod, "PET_NPROC_PER_NODE") for pod in team.running("learner")}
+    check(ranks == {"4", "8"}, f"the learners start {ranks} processes")
+    await team.add_other_teams_pod("too-many", 9)
+    await team.add_other_teams_pod("elsewhere", 1, nodeSelector={"no": "such"})
+    await asyncio.sleep(15)
+    check(team.learners() == before, "a pod that cannot run has evicted a learner")
+    began = time.monotonic()
+    await team.add_other_teams_pod("fits", 8)
+    await team.until("the other team's pod runs", lambda: team.others() == {"fits"})
+    check(time.monotonic() - began < 60, "it has waited for more than a minute")
+    await asyncio.sleep(10)
+    check(len(before - team.learners()) == 2 and team.count("steady") == 1, f"these are left: {team.summary()}")
+
+
+@scenario()
+async def a_regular_learner_gets_quota_from_a_job_that_scavenges(team):
+    name = f"requests.{RESOURCES[team.way]}" if team.way != "claim" else f"{CLASS}.deviceclass.resource.k8s.io/devices"
+    await team.api.must("POST", f"/api/v1/namespaces/{team.space}/resourcequotas",
+                        {"metadata": {"name": "team"}, "spec": {"hard": {name: "32"}}})
+    await team.add_job("idle", 8, 8)
+    await team.have(idle=4)
+    await team.add_job("steady", 8, 1, is_regular=True)
+    await team.have(idle=3, steady=1)
+
+
 if __name__ == "__main__":
     if os.getpid() != 1:  # The mock syncers listen on a fixed port.
         os.execvp("unshare", ["unshare", "--net", "--pid", "--mount-proc", "--fork", "--kill-child", "sh", "-c",
                               'ip link set lo up && exec "$@"', "sh", sys.executable, *sys.argv])
-    main(jobs_get_equal_shares, small_learners_fill_a_node_and_a_favored_job_takes_its_gpus)
+    main(*SCENARIOS)

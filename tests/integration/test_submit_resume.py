@@ -236,20 +236,5 @@ def test_a_refusal_changes_nothing(build):
         check(learner(next(yaml.safe_load_all(printed)))["image"] == "2" and server.patches == 0, printed)
 
 
-def test_claimed_gpus_are_counted(build):
-    pod = "{resourceClaims: [{name: g, resourceClaimTemplateName: t}], " \
-          "containers: [{name: learner, resources: {claims: [{name: g}]}}]}"
-    manifest = POOLS.replace("replicas: 1", f"replicas: 1, template: {{spec: {pod}}}")
-    requests = [{"exactly": {"deviceClassName": name, "count": 8}} for name in ("gpu.nvidia.com", "nic.example.com")]
-    path = "/apis/resource.k8s.io/v1/namespaces/one/resourceclaimtemplates/t"
-    template = {"spec": {"spec": {"devices": {"requests": requests}}}}
-    with submitted(build, manifest, {}, {path: template}) as (me, server):
-        check(learner(server.job)["env"] == [{"name": "PET_NPROC_PER_NODE", "value": "8"}], server.job)
-        check("PET_NPROC_PER_NODE" not in me.done.stderr, me.done)
-        for command in (["check", "--cluster"], ["submit", "--dry-run"]):
-            done = me.call(*command, "../job.yaml", "--", "torchrun", "train.py")
-            check("Set PET_NPROC_PER_NODE" in done.stderr, done)
-
-
 if __name__ == "__main__":
     main([value for name, value in list(globals().items()) if name.startswith("test_")])

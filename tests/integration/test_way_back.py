@@ -147,7 +147,7 @@ def test_a_job_at_rest_has_a_checkpoint_that_can_be_named(build):
         (run.folder / "job.json").write_text(json.dumps(job))
         run.ask("run", "--resume", "run", "job.json")
         check(weights("finished") == weights(last[0]) == finished != tensor_data(run.dir / "final"), "it is gone")
-        check(re.search(r"named checkpoints: 1, with [1-9]", run.ask("status", "run")), "the status lacks its room")
+        check(re.search(r"requested checkpoints: 1, with [1-9]", run.ask("status", "run")), "the status lacks its room")
         run.ask("checkpoint", "run", "--remove", "finished")
         check(named not in [row[0] for row in rows()], f"{rows()}")
         (run.dir / "state/shard-0").rename(run.folder / "elsewhere")

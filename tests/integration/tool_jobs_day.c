@@ -1,9 +1,10 @@
 /* Plays a day on which several jobs scavenge one cluster (virtual_jobs.h), for tests/bench/bench_autoscale.py. The jobs
- * start an hour apart. It prints the GPU seconds that each has trained.
+ * start an hour apart. It prints the GPU seconds that each has trained. With `dra`, GPUs are DRA devices, and a
+ * last number is the longest wait of another team's pod.
  *
- *     jobs_day default|fair LOAD_PERCENT SEED GPUS:LEARNERS... */
+ *     jobs_day default|fair|dra LOAD_PERCENT SEED GPUS:LEARNERS... */
 #include "common/text/quantity.h"
-#include "tests/unit/virtual_jobs.h"
+#include "tests/unit/virtual_devices.h"
 
 #define JOBS_MAX 8
 
@@ -35,13 +36,17 @@ int main(int argc, char **argv)
     long trained[JOBS_MAX] = {0};
     int jobs = argc - 4;
     if (jobs < 1 || jobs > JOBS_MAX) {
-        fputs("usage: jobs_day default|fair LOAD_PERCENT SEED GPUS:LEARNERS...\n", stderr);
+        fputs("usage: jobs_day default|fair|dra LOAD_PERCENT SEED GPUS:LEARNERS...\n", stderr);
         return 2;
     }
     begin_cluster((uint64_t)number_of(argv[3], strlen(argv[3])), number_of(argv[2], strlen(argv[2])),
                   strcmp(argv[1], "fair") == 0);
     while (shared.second < DAY_SECONDS - jobs * 3600) {
         run_teams();
+    }
+    bool has_dra = strcmp(argv[1], "dra") == 0;
+    if (has_dra) {
+        begin_devices();
     }
     for (int i = 0; i < jobs; i++) {
         add_scavenger(names[i], argv[4 + i]);
@@ -54,7 +59,10 @@ int main(int argc, char **argv)
         }
     }
     for (int i = 0; i < jobs; i++) {
-        printf("%ld%c", trained[i], i + 1 < jobs ? ' ' : '\n');
+        printf("%ld%c", trained[i], i + 1 < jobs || has_dra ? ' ' : '\n');
+    }
+    if (has_dra) {
+        printf("%d\n", devices.longest_wait);
     }
     end_cluster();
     return 0;

@@ -16,6 +16,8 @@ static const char head[] = "apiVersion: diloco.dev/v1alpha1\nkind: DecoupledDiLo
 static struct op_object_options options = {
     .syncer_image = "syncer:1", .worker_image = "worker:1", .pull_policy = "Never"};
 
+static struct op_device_catalog catalog;
+
 static inline struct dl_spec *parse(const char *rest)
 {
     char text[8192];
@@ -114,7 +116,7 @@ static inline cJSON *part_of(const struct dl_spec *spec, enum op_owned part, uin
 
 static inline cJSON *pod_of(const struct dl_spec *spec, enum op_kind kind, uint32_t pool)
 {
-    struct op_render render = {.spec = spec, .job_uid = "uid-1", .options = &options};
+    struct op_render render = {.spec = spec, .job_uid = "uid-1", .options = &options, .catalog = catalog};
     char *text = NULL;
     struct dl_err err = {.text = ""};
     struct op_pod_id pod = {.kind = kind, .id = 3, .incarnation = 7};

@@ -29,6 +29,7 @@ struct object {
     cJSON *json;    /* NULL: it is gone. */
     int id;         /* Its uid as a number. */
     bool is_unseen; /* The operator's watch has not shown its last change. */
+    int changes;    /* The value of api.changes after that. */
 };
 
 enum verb { GET, CREATE, DRY_RUN, APPLY, PATCH, DELETE, FETCH };
@@ -49,6 +50,8 @@ struct call {
 struct op_reflector {
     struct op_reflector_options options;
     bool is_synced;
+    bool is_second; /* Another watch has the same resource. This one ignores its selectors too. */
+    int shown;      /* For such a watch, the changes that it has shown. */
     int64_t due_ns;
 };
 
@@ -56,9 +59,9 @@ static struct api {
     struct dl_rng rng;
     int64_t now_ns;
     struct object objects[OBJECTS_MAX];
-    int object_count, serial;
+    int object_count, serial, changes;
     struct call calls[CALLS_MAX];
-    struct op_reflector reflectors[8];
+    struct op_reflector reflectors[16];
     int reflector_count;
     struct op_timer *timer;
     bool is_down, is_slow, has_full_quota, tells;
@@ -163,6 +166,7 @@ static void touch(struct object *object)
     snprintf(version, sizeof version, "%d", ++api.serial);
     op_tree_text(op_tree_object(object->json, "metadata"), "resourceVersion", version);
     object->is_unseen = true;
+    object->changes = ++api.changes;
 }
 
 /* The place of an earlier object of this name, or else of one whose end the watches have shown, or else a new one. */
@@ -249,6 +253,7 @@ static void erase(struct object *object)
 {
     cJSON_Delete(dl_take(object->json));
     object->is_unseen = true;
+    object->changes = ++api.changes;
 }
 
 static void delete_object(struct object *object, bool is_forced)
@@ -352,10 +357,11 @@ static void show(struct op_reflector *reflector)
 {
     const struct op_reflector_options *to = &reflector->options;
     for (struct object *it = api.objects; it < api.objects + api.object_count; it++) {
-        if (it->resource != to->resource || (reflector->is_synced && !it->is_unseen)) {
+        bool is_new = reflector->is_second ? it->changes > reflector->shown : it->is_unseen;
+        if (it->resource != to->resource || (reflector->is_synced && !is_new)) {
             continue;
         }
-        it->is_unseen = false;
+        it->is_unseen = it->is_unseen && reflector->is_second;
         if (it->json == NULL) {
             to->gone(to->context, "a", it->name);
             continue;
@@ -374,6 +380,7 @@ static void show(struct op_reflector *reflector)
                                                      .json = json});
         cJSON_Delete(json);
     }
+    reflector->shown = api.changes;
     if (!reflector->is_synced) {
         reflector->is_synced = true;
         to->synced(to->context);
@@ -564,12 +571,15 @@ enum dl_rc op_reflector_new(struct op_client *client, const struct op_reflector_
 {
     *out = &api.reflectors[api.reflector_count++];
     **out = (struct op_reflector){.options = *options, .due_ns = api.now_ns + delay_ns()};
+    for (const struct op_reflector *it = api.reflectors; it < *out; it++) {
+        (*out)->is_second = (*out)->is_second || it->options.resource == options->resource;
+    }
     return DL_OK;
 }
 
 void op_reflector_free(struct op_reflector *reflector)
 {
-    api.reflector_count--;
+    api.reflector_count -= reflector != NULL;
 }
 
 bool op_reflector_is_synced(const struct op_reflector *reflector)

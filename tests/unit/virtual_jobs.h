@@ -18,6 +18,7 @@
 
 struct pod { /* What the cluster knows of the object with the same index. */
     int id, node, nominated, gpus, priority, learner, size;
+    int only_node;    /* Its nodeSelector; NO_NODE: it has none. */
     int age, leaving; /* Seconds since it got its node, and since its deletion. */
     bool is_syncer, is_learner, preempts, fills, is_gated, is_marked;
     const char *job;
@@ -28,11 +29,12 @@ static struct cluster {
     char names[16][32];
     struct op_controller *controller;
     struct op_controller_options options;
-    int gpu_quota, pod_quota; /* 0: there is none. */
-    bool exempts_low;         /* The quota leaves out the pods of low classes. */
-    const char *gated;        /* This job's new learners get a scheduling gate; NULL: none. */
-    const char *remote;       /* This job has a learner at another site. */
-    int evictions;            /* By the scheduler, for our own pods. */
+    int gpu_quota, pod_quota;  /* 0: there is none. */
+    bool exempts_low;          /* The quota leaves out the pods of low classes. */
+    const char *gated;         /* This job's new learners get a scheduling gate; NULL: none. */
+    const char *remote;        /* This job has a learner at another site. */
+    void (*run_devices)(void); /* Set if GPUs are DRA devices (virtual_devices.h). */
+    int evictions;             /* By the scheduler, for our own pods. */
 } cluster;
 
 #define EACH_POD(it)                                                                                                   \
@@ -73,6 +75,8 @@ static struct pod read_pod(const cJSON *json)
     bool is_low = strcmp(class, LOW_CLASS) == 0, is_step = !is_low && strncmp(class, LOW_CLASS, strlen(LOW_CLASS)) == 0;
     return (struct pod){.node = NO_NODE,
                         .nominated = NO_NODE,
+                        .only_node =
+                            (int)strtol(dl_json_text(dl_json_member(spec, "nodeSelector"), "node", "-1"), NULL, 10),
                         .gpus = cJSON_IsString(gpus)   ? (int)op_quantity(cJSON_GetStringValue(gpus))
                                 : cJSON_IsNumber(gpus) ? (int)cJSON_GetNumberValue(gpus)
                                                        : 0,
@@ -99,6 +103,10 @@ static void notice_pods(void)
         }
         *pod = read_pod(object->json);
         pod->id = object->id;
+        if (cluster.run_devices != NULL) { /* As the admission of priorities does. */
+            PATCH_WITH(object, "{'spec':{'priority':%d,'preemptionPolicy':'%s'}}", pod->priority,
+                       pod->preempts ? "PreemptLowerPriority" : "Never");
+        }
         pod->is_gated = pod->is_learner && cluster.gated != NULL && strcmp(cluster.gated, pod->job) == 0;
         if (pod->is_gated) {
             PATCH_WITH(object,
@@ -157,7 +165,7 @@ static enum dl_rc apply_quota(struct call *call)
 /* The GPUs that a pod would find if those up to this priority left. Leavers count as gone if any do. */
 static int room_for(const struct pod *pod, int node, int up_to)
 {
-    int room = NODE_GPUS - shared.theirs[node];
+    int room = NODE_GPUS - (cluster.run_devices == NULL ? shared.theirs[node] : 0);
     EACH_POD(it)
     {
         bool is_ahead = it != pod && it->node == NO_NODE && it->nominated == node && it->priority >= pod->priority;
@@ -225,7 +233,7 @@ static int score_of(const struct pod *pod, int node)
     {
         peers += pod->fills && it->fills && it->node == node;
     }
-    return room >= pod->gpus ? room + NODE_GPUS * peers : 0;
+    return room >= pod->gpus && (pod->only_node == NO_NODE || pod->only_node == node) ? room + NODE_GPUS * peers : 0;
 }
 
 static void schedule(struct pod *pod)
@@ -246,7 +254,7 @@ static void schedule(struct pod *pod)
         tell("%s is placed on node %d", object->name, best);
         return;
     }
-    if (pod->preempts) {
+    if (pod->preempts && cluster.run_devices == NULL) {
         nominate(pod);
     }
     if (!pod->is_marked || pod->nominated != before) { /* The condition has been False since the pod's creation. */
@@ -283,7 +291,7 @@ static void run_scheduler(void)
     }
     for (int node = 0; node < SHARED_NODES; node++) {
         state = state * 1000003 + (uint64_t)shared.theirs[node];
-        while (shared.theirs[node] + staying[node] > NODE_GPUS) {
+        while (cluster.run_devices == NULL && shared.theirs[node] + staying[node] > NODE_GPUS) {
             staying[node] -= evict_from(node);
         }
     }
@@ -423,6 +431,9 @@ static inline void pass(int seconds)
         notice_pods();
         run_kubelets();
         run_scheduler();
+        if (cluster.run_devices != NULL) {
+            cluster.run_devices();
+        }
     }
 }
 

@@ -19,6 +19,7 @@ struct team_job {
     int gpus, nodes, seconds; /* `gpus` on each node. */
     int ends;                 /* 0: it waits. */
     unsigned on;              /* A bit for each of its nodes. */
+    bool has_pods;            /* virtual_devices.h has created them. */
 };
 
 static struct shared {

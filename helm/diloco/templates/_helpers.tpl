@@ -98,6 +98,9 @@ made, never read: a job's token is known to its own pods, and follows from the k
 - apiGroups: [""]
   resources: [events]   # What node autoscalers and the kubelet say about pods that do not run yet.
   verbs: [list, watch]
+- apiGroups: [resource.k8s.io]
+  resources: [resourceclaimtemplates]   # To count a learner's GPUs, and to give an evaluator one.
+  verbs: [list, watch, create, patch]
 - apiGroups: [events.k8s.io]
   resources: [events]
   verbs: [create, patch]

@@ -24,9 +24,9 @@ spec:
   failurePolicy: Fail
   matchConstraints:
     resourceRules:
-    - apiGroups: ["", apps, policy, networking.k8s.io, gateway.networking.k8s.io]
+    - apiGroups: ["", apps, policy, networking.k8s.io, gateway.networking.k8s.io, resource.k8s.io]
       apiVersions: ["*"]
-      resources: [pods, services, configmaps, persistentvolumeclaims, secrets, statefulsets, poddisruptionbudgets, networkpolicies, ingresses, httproutes]
+      resources: [resourceclaimtemplates, pods, services, configmaps, persistentvolumeclaims, secrets, statefulsets, poddisruptionbudgets, networkpolicies, ingresses, httproutes]
       operations: [CREATE, UPDATE, DELETE]
   matchConditions:
   - {name: operator, expression: {{ printf "request.userInfo.username == '%s'" $account | quote }}}

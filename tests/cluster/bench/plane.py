@@ -20,6 +20,7 @@ import urllib.error
 import urllib.request
 
 HERE = pathlib.Path(__file__).resolve().parent
+GATES = "--feature-gates=DRAExtendedResource=true"  # The default from Kubernetes 1.36.
 
 
 def tools():
@@ -84,7 +85,7 @@ class Plane:
             f"--service-account-key-file={self.folder}/sa.pub", f"--service-account-signing-key-file={key}",
             "--service-account-issuer=https://kubernetes.default.svc", "--profiling=false", "--watch-cache-sizes=pods#20000",
             "--max-requests-inflight=2000", "--max-mutating-requests-inflight=1000",
-            f"--disable-admission-plugins={','.join(self.admission_off)}"])
+            GATES, f"--disable-admission-plugins={','.join(self.admission_off)}"])
         unchecked = ssl.create_default_context()
         unchecked.check_hostname, unchecked.verify_mode = False, ssl.CERT_NONE
         self.wait("API server", 120, f"https://127.0.0.1:{self.port}/readyz", unchecked)

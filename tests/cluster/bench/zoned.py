@@ -11,7 +11,7 @@ import time
 import yaml
 from api import Api
 from fake import HEALTH_PORT, MERGE, stamp
-from plane import Plane
+from plane import GATES, Plane
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 ZONE, ZONES, GPU, SPOT = "topology.kubernetes.io/zone", "abc", "nvidia.com/gpu", "cloud.google.com/gke-spot"
@@ -31,7 +31,7 @@ class ZonedPlane(Plane):
         time.sleep(1)
         self.kubectl("wait", "--for=condition=Established", "--timeout=60s", "crd/decoupleddilocojobs.diloco.dev")
         self.kubectl("create", "priorityclass", "diloco-scavenged", "--value=-10", "--preemption-policy=Never")
-        self.start("scheduler", [self.bin / "kube-scheduler", *common])
+        self.start("scheduler", [self.bin / "kube-scheduler", *common, GATES])
         self.start(
             "manager",
             [
