@@ -36,7 +36,7 @@
 #   make lint              formatting, static analysis, layering and documentation checks
 #   make lint-selftest     check that each linter finds a planted fault
 #   make test-cluster      tests on a local two-node Kubernetes cluster (root), or on KUBECONFIG's
-#   make test-walkthroughs  follow the README and the walkthroughs on that cluster (root)
+#   make test-walkthroughs  follow the walkthroughs on that cluster (root)
 #   make soak-cluster      a scavenging job under random disruptions (root; DISRUPTIONS=50 SEED=1)
 #   make test-cluster-long  real Kueue and autoscalers, jobs that end badly, and diloco submit with a real registry (root; needs Go)
 #   make test-long         long simulations, more drawn scripts and kills, deep lint, test-cluster-long, and cluster tests on Kubernetes 1.36 built from source (root)

@@ -1,4 +1,4 @@
-# The job of the README and of `make demo-cluster`: one learner on demand, and up to three more while spot nodes have room.
+# The job of docs/walkthroughs/scavenge.md and of `make demo-cluster`: one learner on demand, and up to three more while spot nodes have room.
 #     kubectl create configmap text --from-file=text.txt
 apiVersion: diloco.dev/v1alpha1
 kind: DecoupledDiLoCoJob

@@ -30,7 +30,10 @@ nav: # reference.py generates docs/reference.
   - docs/architecture.md
 - Walkthroughs:
   - docs/walkthroughs/lora.md
+  - docs/walkthroughs/scavenge.md
   - docs/walkthroughs/spot.md
+  - docs/walkthroughs/eks.md
+  - docs/walkthroughs/gke.md
   - docs/walkthroughs/spot-7b.md
   - docs/walkthroughs/recover.md
   - docs/walkthroughs/region.md

@@ -592,7 +592,7 @@ def wrapped(text: str, indent: str = "") -> str:
 
 
 def readme_results(figure: Figures, experiments: pathlib.Path) -> list[str]:
-    """Return the README's bullets. Each states its conditions, and gives a range where there are several cases."""
+    """Return the README's bullets. Their links lead to the conditions."""
     def kept(case: str) -> str:
         rival = max(figure(f"preempt_kept_{system}_{case}") for system in ("diloco", "hsdp"))
         return f"{percent(figure(f'preempt_kept_{case}'))} against {percent(rival)}"
@@ -601,20 +601,11 @@ def readme_results(figure: Figures, experiments: pathlib.Path) -> list[str]:
     others = [rows[name] for name in LOSS_ROWS if name in rows and name not in HELD_OUT + NOT_AGAINST_DATA_PARALLEL]
     best, worst = (pick(others, key=lambda row: row["ratio"]) for pick in (min, max))
     return [
-        "**[Loss](docs/quality.md).** The baseline is tuned data-parallel training on the same number of tokens. Two "
-        "tasks were not used to tune our defaults, and each ran only once: pretraining of 5 M parameters ends "
-        f"{gap(rows['5m'])} the baseline's loss, and a short fine-tuning of distilgpt2 ends "
-        f"{gap(rows['full_finetune'])} it. The other tasks that we measured end between {gap(best)} and "
-        f"{gap(worst)} the baseline's loss.",
-        "**[Preemptions](docs/results.md#what-preemptions-cost).** We measured the share of the available training "
-        "work that reaches the model, with this project and with the better of two modes of torchft 0.2.0. On six "
-        f"emulated spot machines in three regions, this project keeps {kept(FAIREST)} for torchft. That test has links "
-        "of 40 Gbit/s in place of 10, to be fair to torchft: its 8-bit mode needs GPUs, so it sent four times as "
-        "many bytes in float32. On one "
-        f"fast network, with a few machines lost at a time, this project keeps {kept('trickle')}. Both tests train a "
-        "small model, but each step and transfer takes as long as with 8 B parameters. Both tests ran "
-        f"{figure.when(f'preempt_kept_{FAIREST}')}"
-        + ("." if figure.has("preempt_join_seconds") else ". Our learners join faster than real ones would."),
+        f"**[Loss](docs/quality.md).** Pretraining of 5 M parameters ends {gap(rows['5m'])} the loss of data-parallel "
+        f"training, and a short fine-tuning of distilgpt2 ends {gap(rows['full_finetune'])} it. Other tasks end "
+        f"between {gap(best)} and {gap(worst)} it.",
+        "**[Preemptions](docs/results.md#what-preemptions-cost).** On six emulated spot machines in three regions, "
+        f"the share of the work that reaches the model is {kept(FAIREST)} with torchft 0.2.0.",
         "**[Cost](docs/results.md#what-the-syncers-cost).** At 7 B parameters, the syncers are calculated to be "
         f"{bill_share(figure, 1)} of the bill if each learner has one GPU, and {bill_share(figure, 8)} if each has "
         "eight."]

@@ -121,8 +121,7 @@ def training(learners):
     return rf"learners {learners}/{learners} .* loss \d.* merged \d"
 
 
-def readme():
-    """long_submit.py runs the commands that install the operator."""
+def scavenge():
     def status():
         return team.get("ddj", "first").get("status", {})
 
@@ -132,7 +131,7 @@ def readme():
         wait("further steps", 120, lambda: status()["syncer"]["step"] > step)
 
     stack()  # It has the image that this chart names.
-    with current_stack.namespace("first", all_nodes=True) as team, Page("README", team) as page:
+    with current_stack.namespace("first", all_nodes=True) as team, Page("scavenge", team) as page:
         page.callback(kube.kubectl, "uncordon", NODES[1])  # For the other walkthroughs, if this one fails.
         check((ROOT / "crds/samples/scavenging.yaml").read_text().endswith(page.blocks("yaml")[0]), "not the sample")
         (page.folder / "first.yaml").write_text(page.blocks("yaml")[0])
@@ -222,7 +221,6 @@ def spot():
     kube.run(stack().python, "-c", DOWNLOAD, REAL_MODEL, hub, timeout=900)
     kube.run("chmod", "-R", "a+rX", hub)
     with on_a_cloud("spot") as (page, team, changes, bucket):
-        selftest(page)
         shutil.copy(ROOT / "docs/examples/finetune.py", page.folder)
         (page.folder / "requirements.txt").write_text(page.blocks("text")[0])
         save_manifest(page, variables={"HF_HUB_CACHE": str(hub)}, **changes)
@@ -245,6 +243,7 @@ def spot():
         check(text.startswith("Garden, n.") and len(re.findall("[A-Za-z]{2,}", text)) > 3, "no text is generated")
         after, before = map(float, last.split())
         check(after < 0.97 * before, "the export is no better than the base model")
+        selftest(page)
         for command in ("diloco version", "kubectl describe", "kubectl logs", "diloco logs"):
             page.run(command)
         for name in ("version", "job", "operator", "learner"):
@@ -310,7 +309,7 @@ def spot_7b():
 def cloud_objects():
     """The API server accepts what the spot page applies on a cloud, except for the NodePool, whose API it lacks.
     The clouds' commands are at least valid Bash."""
-    for name in ("spot", "spot-7b"):
+    for name in ("spot", "spot-7b", "eks", "gke"):
         scripts = re.findall(r"(?ms)^```sh\n(.*?)^```$", (ROOT / f"docs/walkthroughs/{name}.md").read_text())
         subprocess.run(["bash", "-n"], input="".join(scripts), text=True, check=True, timeout=60)
     for cloud in ("eks", "gke"):
@@ -364,4 +363,4 @@ if __name__ == "__main__":
     check(kube.OWN_CLUSTER, "needs the test cluster on this machine, for its nodes and its PyTorch")
     values = current_stack.CHART_VALUES | {"podPolicy.serviceAccounts": "{syncer}"}
     with gpu_nodes(), Release("diloco", "diloco-system", **values):
-        kube.main(readme, lora, spot, spot_7b, cloud_objects, recover, region)
+        kube.main(scavenge, lora, spot, spot_7b, cloud_objects, recover, region)

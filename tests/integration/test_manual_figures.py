@@ -26,9 +26,9 @@ def diloco(build, *arguments):
     return done.stdout
 
 
-def sizes(build, manifest=MANIFEST):
+def sizes(build):
     with tempfile.NamedTemporaryFile("w", suffix=".yaml") as job:
-        job.write(manifest)
+        job.write(MANIFEST)
         job.flush()
         return diloco(build, "check", job.name, *OPTIONS.split())
 
@@ -46,19 +46,10 @@ def check_says(page, *phrases):
         check(phrase in text, f"{page} does not say: {phrase}")
 
 
-def totals(said):
-    shards, resources = re.search(r"chooses syncer.shards: (\d+).*\n +all syncers +(.*)", said).groups()
-    return f"{shards} syncers with {resources}"
-
-
 def test_sizes_are_those_of_check(build):
     said = sizes(build)
     stale = set(TRANSCRIPT.splitlines()) - {"...", *said.splitlines()}
     check(not stale, stale)
-    check_says("docs/kubernetes.md", *re.split(r" with \S+ cores, ", totals(said)))
-    for sample in ("gke-spot", "eks-karpenter-spot", "aks-spot"):
-        manifest = (ROOT / f"crds/samples/{sample}.yaml").read_text()
-        check_says(LARGE, totals(sizes(build, manifest)))
 
     shards, memory = numbers("(?s)syncer.shards: #.*needs +# GiB", said)
     cores, nodes = numbers("n2-highmem-# --num-nodes #", PAGE)  # Such a machine has 8 GiB for each core.

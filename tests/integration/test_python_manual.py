@@ -155,6 +155,8 @@ def test_readme_and_pytorch_guide(build: str) -> None:
         correct = np.roll(odds, -1, axis=1).diagonal() / odds.sum(axis=1)
         check(correct.min() > 0.9, f"the exported model gives the next token a probability of {correct}")
         run.ask("check", "--cluster", "job.yaml")
+        (run.folder / "idle.yaml").write_text(printed(page, r"^```yaml\n([^`]+)```")[0])
+        run.ask("check", "--cluster", "idle.yaml")
         (run.folder / "guide.yaml").write_text(manifest(guide))
         run.ask("check", "guide.yaml", "--", "python3", "train.py")
 

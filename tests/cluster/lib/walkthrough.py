@@ -1,4 +1,4 @@
-"""Runs the `console` blocks of a walkthrough or the README, and compares the output with what the page shows."""
+"""Runs the `console` blocks of a walkthrough, and compares the output with what the page shows."""
 import contextlib
 import json
 import os
@@ -26,7 +26,7 @@ class Page(contextlib.ExitStack):
     def __init__(self, name, *namespaces, only=None, without=None):
         """`only` and `without` name a section that another test follows by itself."""
         super().__init__()
-        self.text = (ROOT / ("" if name == "README" else "docs/walkthroughs") / f"{name}.md").read_text()
+        self.text = (ROOT / f"docs/walkthroughs/{name}.md").read_text()
         if only or without:
             section = re.search(rf"(?ms)^## {only or without}\n.*?(?=^## |\Z)", self.text)[0]
             self.text = section if only else self.text.replace(section, "")
