@@ -1457,6 +1457,25 @@ spec:
                         time: {type: integer, format: int64, description: Seconds since 1970.}
                         node: {type: string}
                         cause: {type: string}
+                  gpuHours:
+                    type: object
+                    description: The GPU hours that the job has held, and what they went into.
+                    properties:
+                      pools:
+                        type: array
+                        items:
+                          type: object
+                          properties:
+                            pool: {type: string}
+                            held: {type: number}
+                            training: {type: number}
+                            starting: {type: number}
+                            lost: {type: number}
+                            tokens: {type: number}
+                      countedUntil: {type: number, description: Seconds since 1970.}
+                      hasTokens: {type: boolean}
+                      tokensMerged: {type: number}
+                      tokensLost: {type: number}
               conditions:
                 type: array
                 description: Ready, Progressing, Degraded, Suspended, Succeeded, Failed.
@@ -1516,6 +1535,9 @@ rules:
   - apiGroups: [""]
     resources: [events]   # What node autoscalers and the kubelet say about pods that do not run yet.
     verbs: [list, watch]
+  - apiGroups: [resource.k8s.io]
+    resources: [resourceclaimtemplates]   # To count a learner's GPUs, and to give an evaluator one.
+    verbs: [list, watch, create, patch]
   - apiGroups: [events.k8s.io]
     resources: [events]
     verbs: [create, patch]
@@ -1535,6 +1557,13 @@ rules:
 - apiGroups: [""]
   resources: [nodes]
   verbs: [get, list, watch]
+# The scheduler preempts nothing for devices of Dynamic Resource Allocation, so the operator has to see who waits for them.
+- apiGroups: [resource.k8s.io]
+  resources: [deviceclasses, resourceslices, resourceclaims]
+  verbs: [list, watch]
+- apiGroups: [""]
+  resources: [pods]
+  verbs: [list, watch]
 ---
 # Source: diloco/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -1799,9 +1828,9 @@ spec:
   failurePolicy: Fail
   matchConstraints:
     resourceRules:
-    - apiGroups: ["", apps, policy, networking.k8s.io, gateway.networking.k8s.io]
+    - apiGroups: ["", apps, policy, networking.k8s.io, gateway.networking.k8s.io, resource.k8s.io]
       apiVersions: ["*"]
-      resources: [pods, services, configmaps, persistentvolumeclaims, secrets, statefulsets, poddisruptionbudgets, networkpolicies, ingresses, httproutes]
+      resources: [resourceclaimtemplates, pods, services, configmaps, persistentvolumeclaims, secrets, statefulsets, poddisruptionbudgets, networkpolicies, ingresses, httproutes]
       operations: [CREATE, UPDATE, DELETE]
   matchConditions:
   - {name: operator, expression: "request.userInfo.username == 'system:serviceaccount:diloco-system:diloco-operator'"}

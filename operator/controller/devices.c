@@ -63,8 +63,10 @@ static void on_node_gone(void *context, const char *, const char *name)
 
 static void on_template(void *context, const struct op_object *object)
 {
+    /* An evaluator's template copies a driver's parameters, whose numbers must stay numbers. */
+    DL_AUTO_JSON cJSON *template = cJSON_ParseWithLength(object->text, object->size);
     op_tree_set(op_tree_object(devices_of(context)->templates, object->namespace), object->name,
-                cJSON_Duplicate(dl_json_member(dl_json_member(object->json, "spec"), "spec"), true));
+                cJSON_Duplicate(dl_json_member(dl_json_member(template, "spec"), "spec"), true));
 }
 
 static void on_template_gone(void *context, const char *namespace, const char *name)

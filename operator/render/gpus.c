@@ -56,7 +56,8 @@ static bool is_gpu_resource(const struct op_device_catalog *catalog, const char 
 static struct op_gpus count_choice(const struct op_device_catalog *catalog, const cJSON *choice)
 {
     bool is_gpu = is_gpu_class(catalog, dl_json_text(choice, "deviceClassName", ""));
-    return (struct op_gpus){.count = is_gpu ? dl_json_u32(choice, "count", 1) : 0,
+    return (struct op_gpus){.count =
+                                is_gpu ? (uint32_t)DL_MIN(dl_json_double(choice, "count", 1), (double)UINT16_MAX) : 0,
                             .is_open = is_gpu && dl_json_is(choice, "allocationMode", "All")};
 }
 

@@ -217,12 +217,31 @@ static void test_gpu_hours_agree_with_the_pods_lifetimes(void)
         const struct op_pool_usage *usage = outcome.usage.pools;
         tell("held %.2f of %.2f, training %.2f of %.2f, starting %.2f", usage->held, held, usage->training, training,
              usage->starting);
-        CU_ASSERT(outcome.restarts > 0 || *recorded("GivingWay") > 0);
+        CU_ASSERT(*recorded(seed == 2 ? "GivingWay" : "PreemptionByScheduler") > 3);
         CU_ASSERT(held > 10 && outcome.usage.count == 1 && strcmp(usage->pool, "idle") == 0);
         CU_ASSERT_DOUBLE_EQUAL(usage->held, held, 0.02 * held);
         CU_ASSERT_DOUBLE_EQUAL(usage->training, training, 0.02 * held);
         CU_ASSERT_DOUBLE_EQUAL(usage->starting, held - training, 0.02 * held);
         op_outcome_release(&outcome);
+        end_cluster();
+    }
+}
+
+static void test_a_rollback_keeps_the_deadline(void)
+{
+    for (int is_rollback = 0; is_rollback < 2; is_rollback++) {
+        char before[40];
+        begin("'activeDeadlineSeconds':100000,", 1, STEADY(8), false);
+        struct object *job = find(&op_res_jobs, "first");
+        snprintf(before, sizeof before, "%s", text_at(job->json, "status", "startTime"));
+        PATCH_WITH(job, "{'metadata':{'annotations':{'%s':'1'}},'spec':{'suspend':true}}",
+                   is_rollback ? OP_ANNOTATION_ROLLED_BACK : "other");
+        WITHIN(1000, strcmp(text_at(job->json, "status", "phase"), "Suspended") == 0);
+        start_operator();
+        pass(60);
+        PATCH_WITH(job, "{'spec':{'suspend':%s}}", "false");
+        pass(60);
+        CU_ASSERT_EQUAL(strcmp(before, text_at(job->json, "status", "startTime")) == 0, is_rollback);
         end_cluster();
     }
 }
@@ -235,4 +254,5 @@ UNIT_MAIN("controller_devices", {"a waiting pod gets only what it needs", test_a
           {"the order for room holds", test_the_order_for_room_holds}, {"fair shares hold", test_fair_shares_hold},
           {"turning on fair shares takes only a share", test_turning_on_fair_shares_takes_only_a_share},
           {"a learner leaves a broken GPU", test_a_learner_leaves_a_broken_gpu},
+          {"a rollback keeps the deadline", test_a_rollback_keeps_the_deadline},
           {"GPU hours agree with the pods' lifetimes", test_gpu_hours_agree_with_the_pods_lifetimes})

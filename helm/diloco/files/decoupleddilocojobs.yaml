@@ -1343,6 +1343,25 @@ spec:
                         time: {type: integer, format: int64, description: Seconds since 1970.}
                         node: {type: string}
                         cause: {type: string}
+                  gpuHours:
+                    type: object
+                    description: The GPU hours that the job has held, and what they went into.
+                    properties:
+                      pools:
+                        type: array
+                        items:
+                          type: object
+                          properties:
+                            pool: {type: string}
+                            held: {type: number}
+                            training: {type: number}
+                            starting: {type: number}
+                            lost: {type: number}
+                            tokens: {type: number}
+                      countedUntil: {type: number, description: Seconds since 1970.}
+                      hasTokens: {type: boolean}
+                      tokensMerged: {type: number}
+                      tokensLost: {type: number}
               conditions:
                 type: array
                 description: Ready, Progressing, Degraded, Suspended, Succeeded, Failed.
