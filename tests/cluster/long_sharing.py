@@ -8,6 +8,7 @@ import re
 import subprocess
 import sys
 import time
+from unittest import mock
 
 import yaml
 
@@ -60,6 +61,10 @@ class Team(zoned.Cluster):
         await self.api.must("POST", "/api/v1/namespaces/default/pods",
                             {"metadata": {"name": name, "labels": {"team": "other"}}, "spec": spec})
 
+    async def said(self):
+        jobs = await self.api.must("GET", zoned.JOBS.format(self.space))
+        return [job.get("status", {}).get("learners") for job in jobs["items"]]
+
     def others(self):
         return {pod["metadata"]["name"] for pod in self.pods.values()
                 if pod["metadata"]["namespace"] == "default" and pod["spec"].get("nodeName")}
@@ -107,7 +112,9 @@ def scenario(*arguments):
             await steps(team)
 
         def run():
-            zoned.run(BUILD, on_eight_nodes, Team, arguments)
+            newer = {"DILOCO_CLUSTER_SOURCE": "1"} if way == "class" else {}  # It needs Kubernetes 1.35.
+            with mock.patch.dict(os.environ, newer):
+                zoned.run(BUILD, on_eight_nodes, Team, arguments)
 
         run.__name__ = f"{steps.__name__}_by_{way}"
         return run
