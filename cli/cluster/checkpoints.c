@@ -142,7 +142,9 @@ static enum dl_rc check_name(const char *first, const char *wanted, const struct
     }
     return strcmp(wanted, "good") == 0 && list->found.count > 0
                ? DL_OK
-               : dl_err_set(err, rc, "the job has no checkpoint '%.64s': see `diloco checkpoint ddj/JOB --list`. After a failover, earlier checkpoints are only in the bucket or on the old claim",
+               : dl_err_set(err, rc,
+                            "the job has no checkpoint '%.64s': see `diloco checkpoint ddj/JOB --list`. After a "
+                            "failover, earlier checkpoints are only in the bucket or on the old claim",
                             wanted);
 }
 

@@ -129,14 +129,15 @@ static void format_bar(double share, uint32_t cells, bool unicode, char *out, si
 
 static double seconds_left(const struct op_view *view)
 {
-    if (view->is_over || !isfinite(view->progress) || view->status.connected == 0) {
+    if (view->is_over || !isfinite(view->progress)) {
         return NAN;
     }
     double left = (double)view->status.token_budget - (double)view->status.tokens;
     if (view->tokens_per_second > 0 && left >= 0) {
         return left / view->tokens_per_second;
     }
-    return view->progress > 0.01 ? view->seconds * (1 - view->progress) / view->progress : NAN;
+    bool advances = view->progress > 0.01 && view->status.connected > 0;
+    return advances ? view->seconds * (1 - view->progress) / view->progress : NAN;
 }
 
 /* Scavenged learners come on top of those that the syncers expect. */

@@ -18,6 +18,7 @@ metadata: {name: resource-claim}
 spec:
   training: {tokenBudget: 2B}
   learners:
+    min: 0
     pools:
     - name: idle
       scavenge: {max: 8}
