@@ -39,7 +39,8 @@ class Tape:
             with sqlite3.connect(f"{copy}/tape.db") as db:
                 self.commits = {(f, v): rest for f, v, *rest in
                                 db.execute("SELECT fragment, version, hash, file, delta, kept FROM commits")}
-                self.totals = db.execute("SELECT rounds_merged, tokens, tokens_merged FROM totals").fetchone() or (0, 0, 0)
+                self.totals = db.execute("SELECT rounds_merged, (SELECT coalesce(max(value), 0) FROM counters WHERE name ="
+                                         " 'tokens_trained'), tokens_merged FROM totals").fetchone() or (0, 0, 0)
                 self.twice = db.execute("SELECT count(*) FROM (SELECT 1 FROM participants GROUP BY uid, nonce, fragment,"
                                         " base_version HAVING count(*) > 1)").fetchone()[0]
                 self.trained = db.execute("SELECT coalesce(sum(tokens), 0) FROM members").fetchone()[0]
