@@ -456,6 +456,17 @@ void op_reclaim_on_plan(const struct turn *t)
     }
 }
 
+/* Includes those that are leaving, whose successors have no node yet. */
+static uint32_t count_seated(const struct op_bucket *bucket)
+{
+    uint32_t count = 0;
+    for (uint32_t i = 0; bucket != NULL && i < bucket->count; i++) {
+        const struct op_pod *pod = &bucket->pods[i]->pod;
+        count += pod->kind == OP_LEARNER && pod->rank == 0 && pod->node[0] != 0;
+    }
+    return count;
+}
+
 void op_reclaim_rank(const struct turn *t, uint32_t learner, struct op_render *render)
 {
     const struct op_job_reclaim *own = t->job->reclaim;
@@ -466,11 +477,13 @@ void op_reclaim_rank(const struct turn *t, uint32_t learner, struct op_render *r
     for (size_t place = 0; t->c->options.render.has_fair_shares && op_map_next(&t->c->jobs, &place, &key, &value);) {
         const struct op_job *job = value;
         if (job->planner != NULL) {
-            most = job->reclaim->has_unshared ? DL_MAX(most, job->reclaim->placed) : most;
+            most = job->reclaim->has_unshared ? DL_MAX(most, count_seated(op_cache_bucket(t->c, job->uid))) : most;
             has_rival = has_rival || (job != t->job && job->reclaim->learners > 0);
         }
     }
-    render->may_not_preempt = most > 0 && (own->has_unshared || learner + 1 >= most);
+    /* Each earlier learner that still waits will take one of them too. */
+    render->may_not_preempt =
+        most > 0 && (own->has_unshared || learner + 1 + dl_left_after(learner, count_seated(t->bucket)) >= most);
     /* With the class of its low number, a replacement would take the room that is being made for the rival. */
     render->least_share = own->has_unshared && has_rival ? own->placed : 0;
 }

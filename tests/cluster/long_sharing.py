@@ -61,9 +61,8 @@ class Team(zoned.Cluster):
         await self.api.must("POST", "/api/v1/namespaces/default/pods",
                             {"metadata": {"name": name, "labels": {"team": "other"}}, "spec": spec})
 
-    async def said(self):
-        jobs = await self.api.must("GET", zoned.JOBS.format(self.space))
-        return [job.get("status", {}).get("learners") for job in jobs["items"]]
+    async def job(self):
+        return (await self.api.must("GET", zoned.JOBS.format(self.space)))["items"][-1]
 
     def others(self):
         return {pod["metadata"]["name"] for pod in self.pods.values()
