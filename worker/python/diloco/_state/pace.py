@@ -243,7 +243,8 @@ class Pace:
         if not self.follows and (is_measured or self._followed):
             self._estimate(own, job, DRIFT_STEPS * self.move)
         self._fits = self._is_near(own, job)
-        if self._fits and not self.follows and (not job.is_steady or (is_measured and own > self.length * MISMATCH_MAX)):
+        ends_early = is_measured and own > self.length * MISMATCH_MAX
+        if self._fits and not self.follows and (not job.is_steady or ends_early):
             self.follows, self._lowest = True, self.position if job.is_steady else None
 
     def _plan_epochs(self, job: JobPace) -> None:
