@@ -9,6 +9,9 @@ from draws import STEP_SECONDS, STEPS, Fault, Machine
 OUTAGE = r"SyncersNotReady|WaitingForQuorum|BelowMinimum"
 # `diloco run` gives up its waits after 20 s and sync.finishSeconds. An outage must outlast that.
 PATIENCE_SECONDS = 35
+# A shard that lacks work has old weights for a while. Making up for it can run into a second pass over the data, which
+# the built-in trainer did not expect, so it leaves a lease unfinished.
+MAKING_UP = r"TrainingTrouble|the model gets worse|ModelGetsWorse|came from later passes"
 UNTRAINED = 5.0  # As a margin for `good`, when only the job's first seconds are in all shards.
 
 
@@ -132,8 +135,7 @@ class FrozenShard(Outage):
 class LostLearners(Outage):
     """Learners are lost while the shard is away. The job trains their work again, so the result must be right."""
 
-    # The shard returns with old weights.
-    true_warnings = f"{OUTAGE}|TrainingTrouble|the model gets worse|ModelGetsWorse"
+    true_warnings = f"{OUTAGE}|{MAKING_UP}"
     most_tokens = 2.5
 
     def adapt(self, plan, rng):
@@ -209,8 +211,8 @@ class FullDisk(Fault):
     """A syncer can store nothing for most of the job. All learners are preempted before there is room again."""
 
     kind = "full-disk"
-    true_warnings = (f"{OUTAGE}|cannot be stored|merging has stopped|MergingStopped|LowMergedShare|TrainingTrouble|"
-                     "reached the model|the model gets worse|ModelGetsWorse")
+    true_warnings = (f"{OUTAGE}|{MAKING_UP}|cannot be stored|merging has stopped|MergingStopped|LowMergedShare|"
+                     "reached the model")
     least_coverage = 0
     most_tokens = 2.2
 
