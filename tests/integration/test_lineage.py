@@ -185,6 +185,9 @@ def stored(build):
 def test_an_earlier_run_keeps_its_bucket_and_its_invitation(build):
     for runs in stored(build):
         tokens, old = runs.tokens("run"), set(runs.bucket().glob("checkpoints/*"))
+        final = runs.folder / "run/final"
+        # The oldest exports have no label that would say that they are finished.
+        stopped = final / "run-unfinished" if (final / "lineage.json").exists() else final
         runs.launch("run", "--listen", "127.0.0.1:0")
         runs.train("run")
         runs.join("lab", "--url", f"https://{runs.read('run/ports/gateway')}", "--data", TEXT, "--wait", "0s")
@@ -193,7 +196,7 @@ def test_an_earlier_run_keeps_its_bucket_and_its_invitation(build):
         runs.await_exit("lab", STOPPED)
         uploaded = {marker.parent for marker in runs.bucket().glob("checkpoints/*/*.done")}
         check(len(uploaded) == 1 and not uploaded & old, f"its old checkpoints were not pruned: {uploaded}")
-        check(label(runs.folder / "run/final/run-unfinished")["tokens"] > tokens, "no export beside the finished one")
+        check(label(stopped)["tokens"] > tokens, f"{stopped} lacks the stopped weights")
         check(not list(runs.folder.glob("run/final/run-[0-9]*")), "it took its own export for another run's")
 
 
