@@ -107,11 +107,14 @@ def test_a_failed_job_says_why(_build):
     record = {"phase": "Failed", "atRest": True, "failed": True, "degraded": False, "reason": "CrashLoop", "restarts": 6,
               "message": "CrashLoop", "error": "exit code 1: KeyError", "output": "  File <module>\nKeyError",
               "warnings": [{"text": "<b>run this</b>", "site": "north", "time": history["now"]}],
+              "gpuHours": {"pools": [{"pool": "spot", "held": 9, "training": 7.5, "starting": 1, "lost": 0.25}]},
               "lost": [{"learner": 1, "time": history["now"], "node": "node-a", "cause": "OOMKilled"}]}
     with made_up.Server({**history, "result": "requested", "outcome": record}) as server, opened(server) as page:
         views.check_page(page, record)
         rows = page.value("[...byId('lost').rows].slice(1).map(row => [...row.cells].slice(1).map(cell => cell.innerText))")
         check(rows == [["1", "node-a", "OOMKilled"], ["2", "–", "learner 2: lost"]], rows)
+        hours = page.value("byId('hours').innerText").split()[5:]
+        check(hours == ["spot", "9.00", "7.50", "1.00", "0.25"], hours)
         check("site north says: <b>run" in page.value("byId('warning-list').innerText"), "a site's text is not marked")
         check(page.value("document.title").startswith("Failed"), "the tab does not say so")
 

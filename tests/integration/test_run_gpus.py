@@ -1,7 +1,9 @@
 #!/usr/bin/env python3
 """`diloco run` divides eight GPUs among learners. Shell scripts stand in for the launchers."""
+import json
 import os
 import re
+import time
 from unittest import mock
 
 from lib.ensemble import check, main, wait
@@ -94,6 +96,27 @@ def test_more_ranks_than_gpus_are_refused_unless_the_script_copes(build):
         check("--nproc" not in runs.read("other.out"), runs.read("other.out"))
 
 
+def test_gpu_hours_count_a_shared_gpu_once_and_outlast_a_resume(build):
+    def held():
+        outcome = json.loads((runs.folder / "run/status.json").read_text())["outcome"]
+        return sum(pool["held"] for pool in outcome.get("gpuHours", {}).get("pools", []))
+
+    with mock.patch.dict(os.environ, CUDA_VISIBLE_DEVICES="0"), Runs(build, small_job()) as runs:
+        began = time.monotonic()
+        seen = start_script(runs, "run", "", 'echo >> "$seen"', 4)
+        lines_of(seen, 4)
+        wait(lambda: (runs.folder / "run/status.json").exists() and held() * 3600 > 3, 60, "three GPU seconds")
+        check("GPU hours of pool" in runs.ask("status", "run"), "the status lacks them")
+        runs.kill("run")
+        before = held()
+        check(before * 3600 < time.monotonic() - began, "the four learners have more than the one GPU")
+        start_script(runs, "run", "", 'echo >> "$seen"', 4)
+        lines_of(seen, 8)
+        runs.stop("run")
+        check(held() > before and "## GPU hours" in runs.read("run/report.md"), f"{held()} after {before}")
+
+
 if __name__ == "__main__":
     main([test_launchers_get_their_share, test_jax_reserves_no_memory_on_a_shared_gpu,
-          test_more_ranks_than_gpus_are_refused_unless_the_script_copes])
+          test_more_ranks_than_gpus_are_refused_unless_the_script_copes,
+          test_gpu_hours_count_a_shared_gpu_once_and_outlast_a_resume])
