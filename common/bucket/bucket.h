@@ -69,7 +69,7 @@ DL_MUST_CHECK enum dl_rc dl_bucket_delete(const struct dl_bucket *bucket, const 
 
 struct dl_bucket_final { /* Where an upload went. */
     bool is_subfolder;
-    char url[DL_BUCKET_PATH_MAX + 64];
+    char url[DL_BUCKET_PATH_MAX + 80];
 };
 /* Uploads an exported model to the job's final/, which is shared between runs (common/export_folder.h). The file that
  * readers open first goes last, so an interrupted upload cannot be mistaken for a model. */

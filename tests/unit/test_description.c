@@ -314,7 +314,7 @@ static void test_a_download_keeps_edits(void)
     memcpy(from, folder, sizeof from);
     CU_ASSERT_EQUAL_FATAL(dl_folder_temporary("/tmp", folder, NULL), DL_OK);
     edit("config.json", "mine");
-    CU_ASSERT_EQUAL(sy_export_files_copy(from, &names, folder, NULL), DL_OK);
+    CU_ASSERT_EQUAL(sy_export_files_copy(from, &names, folder, true, NULL), DL_OK);
     CU_ASSERT(holds("config.json", "new") && holds("config.json.edited", "mine") && holds("lineage.json", ""));
     dl_folder_remove(from);
     dl_folder_remove(folder);
