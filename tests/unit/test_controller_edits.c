@@ -224,6 +224,14 @@ static void edit_one_target(struct target target)
     }
 }
 
+/* This cluster's evaluator scripts never end, so they use all of learners.afterTrainingSeconds. */
+static void outlast_evaluator(void)
+{
+    for (int left = 3 * 3600; left > 0 && is_in(OP_JOB_FINISHING); left -= 100) {
+        pass_seconds(100);
+    }
+}
+
 static void await_phase(enum op_job_phase phase)
 {
     for (int turn = 0; turn < SETTLE_SECONDS_MAX * TURNS_PER_SECOND && !is_in(phase); turn++) {
@@ -244,6 +252,12 @@ static void reach(enum op_job_phase phase)
         if (it->is_syncer && phase == OP_JOB_STOPPED) {
             end_process(it, "stopped");
         }
+    }
+    if (phase == OP_JOB_SUCCEEDED) {
+        for (int left = SETTLE_SECONDS_MAX; left > 0 && !is_in(OP_JOB_FINISHING) && !is_in(phase); left--) {
+            pass_seconds(1);
+        }
+        outlast_evaluator();
     }
     await_phase(phase);
     is_crashing = false;
@@ -286,6 +300,7 @@ static void edit_in_phase(enum op_job_phase phase)
         apply_field("suspend", NULL);
     } else if (phase >= OP_JOB_FINISHING && phase != OP_JOB_FAILED) { /* Its edits apply once it continues. */
         pass_seconds(700);
+        outlast_evaluator();
         world.budget = FOR_GOOD;
         world.volumes[0].is_finished = false;
         apply_field("training.tokenBudget", cJSON_CreateNumber(FOR_GOOD));

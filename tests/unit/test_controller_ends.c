@@ -48,6 +48,7 @@ static const struct row {
     {IN_STATUS, NOBODYS, "Shutdown", "", 137},
     {IN_CONDITION, NOBODYS, "EvictionByEvictionAPI", "", 143},
     {IN_CONDITION, NOBODYS, "DeletionByTaintManager", "", 143},
+    {IN_CONDITION, NOBODYS, "DeletionByDeviceTaintManager", "", 143},
     {IN_CONDITION, NOBODYS, "PreemptionByScheduler", "", 143},
     {IN_CONDITION, NOBODYS, "PreemptionByKubeScheduler", "", 143},
     {IN_CONDITION, NOBODYS, "DeletionByPodGC", "", 143},

@@ -104,7 +104,13 @@ static void test_readers_fit_a_limit_range(void)
 
 static void test_pods_that_never_ran_follow_the_template(void)
 {
+    static char status[512];
     run_job(CUSTOM("x", ""));
+    snprintf(status, sizeof status,
+             "%.*s,\"learners\":[{\"learner\":0,\"uid\":\"%s\",\"state\":\"connected\",\"step\":9}]}",
+             (int)strlen(training) - 1, training, text_at(existing(PODS "/demo-learner-0-1")->json, "metadata", "uid"));
+    stage.syncer_says = status;
+    UNTIL(contains(JOB, "\"connected\":1"));
     stage.worker_status = PENDING;
     erase(existing(PODS "/demo-learner-1-1"));
     UNTIL(contains(PODS "/demo-learner-1-2", "Pending"));
