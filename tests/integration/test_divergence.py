@@ -47,8 +47,9 @@ def test_a_diverged_job_fails_and_resumes_from_the_named_checkpoint(build, shard
         check(json.loads((folder / "run/status.json").read_text())["tokens"] < 900 * STEP_TOKENS, "it trained on")
         check(re.search(rf"roll back: diloco run --resume \S*run --checkpoint {named[1]}$", output, re.M), output)
         check(not re.search("the job failed.*has diverged.*has diverged", output), output)
-        is_replaced = weights.read_bytes() != finished
-        check(is_replaced == ("unfinished weights, which may be damaged" in output), f"{is_replaced}: {output}")
+        check(weights.read_bytes() == finished, "the finished weights are replaced")
+        is_exported = (folder / "run/final/run-unfinished/model.safetensors").exists()
+        check(is_exported == ("unfinished weights, which may be damaged" in output), f"{is_exported}: {output}")
         train(400, SOUND, "--resume", "run", "--checkpoint", named[1])
         check(final_loss() < before, f"the loss is {final_loss()} after the rollback, and was {before}")
 
