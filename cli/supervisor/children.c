@@ -24,6 +24,9 @@
 #include "common/mem.h"
 #include "common/os/compat.h"
 
+#define LATER_STATUS_NS (DL_NS_PER_SECOND / 2) /* An earlier answer may have been on its way. */
+#define NO_STATUS_NS (5 * DL_NS_PER_SECOND)
+
 static struct op_child *free_place(struct op_supervisor *s)
 {
     for (uint32_t i = 0; i < s->children->capacity; i++) {
@@ -368,11 +371,20 @@ static void on_end(struct op_supervisor *s, struct op_child *child)
     }
 }
 
+/* A learner can join and finish between two polls. So a later status decides whether it has joined. */
+static bool awaits_status(const struct op_supervisor *s, struct op_child *child)
+{
+    child->reaped_ns = child->reaped_ns != 0 ? child->reaped_ns : s->now_ns;
+    return child->kind == OP_LEARNER && child->state == OP_RUNNING && !child->has_joined && child->status == 0 &&
+           op_poller_heard_ns(s->poller) < child->reaped_ns + LATER_STATUS_NS &&
+           s->now_ns < child->reaped_ns + NO_STATUS_NS;
+}
+
 const struct op_child *op_children_reap(struct op_supervisor *s, uint32_t *cursor)
 {
     while (*cursor < s->children->capacity) {
         struct op_child *child = &s->children->items[(*cursor)++];
-        if (child->is_used && child->state != OP_ENDED && op_ranks_reap(child, WNOHANG)) {
+        if (child->is_used && child->state != OP_ENDED && op_ranks_reap(child, WNOHANG) && !awaits_status(s, child)) {
             on_end(s, child);
             return child;
         }
@@ -481,6 +493,7 @@ void op_children_on_status(struct op_supervisor *s, const struct dl_job_status *
             note_state(s, child, seen);
         }
         bool is_connected = seen != NULL && seen->link == DL_LINK_CONNECTED && strcmp(seen->uid, child->uid) == 0;
+        child->has_joined |= !is_connected && seen != NULL && strcmp(seen->uid, child->uid) == 0;
         if (is_connected == child->is_connected) {
             continue;
         }

@@ -28,6 +28,7 @@ struct op_child { /* A syncer, learner or evaluator, from its start until the pl
     char uid[DL_WIRE_UID_MAX];
     enum op_instance_state state;
     int64_t since_ns, started_ns;
+    int64_t reaped_ns;        /* When its last process was found to have ended; 0: one still runs. */
     int64_t connected_ns;     /* Learners: when the status last began to show it connected. */
     bool is_ready;            /* Syncers: their port is known. */
     bool is_connected;        /* Learners: as last seen in the status. */
