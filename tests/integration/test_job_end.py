@@ -73,8 +73,8 @@ def test_a_failed_script_fails_the_job_and_a_resume_finishes_it(build):
 def test_a_main_learner_that_is_preempted_after_training_is_started_again(build):
     with Ends(build, shards=2) as runs:
         runs.script("test -e evaluating || { touch evaluating; exec sleep 600; }; "
-                    'until "${0%-worker}" status run --json | tee saved | grep -q \'"uid": *"learner-0.2"\'; '
-                    "do sleep 0.1; done",
+                    'until "${0%-worker}" status run --json | tee saved | tr -d " \\n" | '
+                    "grep -qP '\"uid\":\"learner-0.2\"((?!\"uid\").)*\"main\":true'; do sleep 0.1; done",
                     training=BRIEF)
         runs.await_file("evaluating")
         wait(lambda: runs.outcome()[0] == "Finishing", 60, "the end of training")
