@@ -76,6 +76,20 @@ def test_a_main_learner_that_is_killed_after_training_still_saves(build):
         check(not run.report()["outcome"]["warnings"], json.dumps(run.report()["outcome"]))
 
 
+def test_a_script_that_keeps_its_best_weights_never_saves_untrained_ones(build):
+    """Its second run takes no step. Beside another copy, nothing says which one is the best."""
+    copy = "{name: value.clone() for name, value in model.state_dict().items()}"
+    for other in ("None", copy):
+        head = HEAD.replace("learner =", f"best, other = {copy}, {other}\nlearner =")
+        with prepared(build, f"{head}{LOOP}    best = {copy}\nmodel.load_state_dict(best)\n{SAVE}", 400) as run:
+            run.exit(180, code=0 if other == "None" else 1)
+            if other == "None":
+                saved = (run.folder / "saved").read_bytes()
+                check(saved in (run.dir / "final/model.safetensors").read_bytes(), "it saved untrained weights")
+            else:
+                check(not (run.folder / "saved").exists() and "state=" in run.text(), run.text())
+
+
 def listening_addresses(pids):
     links = {os.readlink(path) for pid in pids for path in pathlib.Path(f"/proc/{pid}/fd").glob("*")
              if path.is_symlink()}
@@ -95,4 +109,5 @@ if __name__ == "__main__":
     with mock.patch.dict(os.environ, PYTHONPATH=str(PACKAGE)):
         os.environ.pop("GLOO_SOCKET_IFNAME", None)
         main([test_edited_code_is_refused_until_a_resume, test_a_main_learner_that_is_killed_after_training_still_saves,
+              test_a_script_that_keeps_its_best_weights_never_saves_untrained_ones,
               test_ranks_listen_only_on_loopback])

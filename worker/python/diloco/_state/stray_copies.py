@@ -2,7 +2,8 @@
 
 In a process that joins a job under way, such an average holds the script's initial weights. So it is reset to the
 job's. A frozen reference model looks the same at first, so a copy counts as an average only once it has moved towards
-the weights, here or in an earlier learner."""
+the weights, here or in an earlier learner. A copy that an earlier learner has dropped during training counts too, since
+a script that keeps its best weights replaces the copy with a better one."""
 from __future__ import annotations
 
 import weakref
@@ -18,6 +19,8 @@ from ..shards import local
 
 _SAMPLE = 64  # Elements by which a copy is recognized.
 _COSINE_MIN = 0.9  # Between the moves of an average and of the weights.
+_STARTED_OVER = ("the script keeps a moving average or a best copy of the weights, which has started over from "
+                 "untrained ones in this learner: pass it to diloco.Learner or the callback as state={'ema': ema}")
 _Pairs = list[tuple[torch.Tensor, torch.Tensor]]  # Each tensor of a copy, and the model's.
 
 
@@ -74,6 +77,7 @@ class StrayCopies:
         self._model, self.is_lost, self._is_under_way = model, False, False
         self._averages = self._earlier_averages = 0
         self._copies: list[weakref.ref[torch.Tensor]] = []  # Those that are not known to be averages.
+        self._seen: list[weakref.ref[torch.Tensor]] | None = None  # One for each copy that outlasted the first steps.
         first = next((one for one in parameters if _is_readable(one) and len(_sample(one).unique()) > 2), None)
         if first is None:
             return
@@ -86,24 +90,32 @@ class StrayCopies:
                         and _sample(one).equal(self._initial)]
 
     def capture(self, _is_late: bool) -> int:
-        return max(self._averages, self._earlier_averages)
+        dropped = sum(reference() is None for reference in self._seen or ())
+        return max(self._averages + dropped, self._earlier_averages)
 
     def restore(self, captured: Any) -> bool:
         self._earlier_averages = int(captured or 0)
         return True
 
-    def begin(self, is_under_way: bool) -> None:
-        """Call once the model has the job's weights. The script may save its average without taking another step."""
+    def begin(self, is_under_way: bool, has_ended: bool) -> None:
+        """Call once the model has the job's weights. The script may save its average without taking another step.
+
+        Raises:
+            Refused: If no step is left that could tell the average from the other copies."""
         self._is_under_way = is_under_way
         if len(copies := self._living()) == self._earlier_averages:
             for aliases in copies:
                 self._adopt(aliases, share=0.0)
+        elif has_ended and 0 < self._earlier_averages < len(copies):
+            raise Refused(_STARTED_OVER)
 
     def check(self) -> None:
         """Look for copies that have changed. This waits for the device if there are any copies.
 
         Raises:
             Refused: If an average has started over, and its other tensors cannot be found."""
+        if self._seen is None:
+            self._seen = [weakref.ref(aliases[0]) for aliases in self._living()]
         for aliases in self._living():
             if not (moved := _sample(aliases[0]) - self._initial).any():
                 continue
@@ -123,16 +135,17 @@ class StrayCopies:
     def _adopt(self, aliases: list[torch.Tensor], share: float) -> None:
         """This copy is part of an average, which has come `share` of the way to the weights."""
         self._copies = [reference for reference in self._copies if id(reference()) not in map(id, aliases)]
+        self._seen = self._seen and [reference for reference in self._seen if id(reference()) not in map(id, aliases)]
         self._averages += 1
         self.is_lost = self._is_under_way
         if not self._is_under_way or share > _COSINE_MIN:
             return
         if not (pairs := self._pairs(aliases)):
-            raise Refused("the script keeps a moving average of the weights, which has started over from untrained "
-                          "ones in this learner: pass it to diloco.Learner or the callback as state={'ema': ema}")
+            raise Refused(_STARTED_OVER)
         for average, own in pairs:
             local(average.detach()).copy_(local(own.detach()))
-        announce("a moving average of the weights continues from the job's weights: pass it as state= to keep it whole")
+        announce("a moving average or a best copy of the weights continues from the job's weights: pass it as state= "
+                 "to keep it whole")
 
     def _pairs(self, aliases: list[torch.Tensor]) -> _Pairs:
         """Match what holds the copy with the largest part of the model that has the same shapes."""

@@ -200,9 +200,9 @@ class TrainingState(Handover):
         if self._files is not None:
             self._save_position(self._files, info.tokens_all)
 
-    def begin_averages(self) -> None:
+    def begin_averages(self, has_ended: bool) -> None:
         """Call once the model has the job's weights."""
-        self._strays.begin(self._is_under_way)
+        self._strays.begin(self._is_under_way, has_ended)
 
     def check_averages(self) -> None:
         self._strays.check()
