@@ -323,16 +323,18 @@ static bool is_code(const char *path)
     return matches;
 }
 
-/* Whether a word, or the value of `--option=value`, is the file or a folder above it. */
+/* Whether a word, or the value of `--option=value`, is the file. A word may match a folder by chance, or name one for
+ * output, so a folder stands only for its configuration files. */
 static bool is_named(char *const *const *commands, const char *path)
 {
+    bool is_configuration = fnmatch("*.@(yaml|yml|toml|ini|cfg|gin)", path, FNM_EXTMATCH) == 0;
     for (; *commands != NULL; commands++) {
         for (char *const *at = *commands; *at != NULL; at++) {
             const char *word = strchr(*at, '=') != NULL ? strchr(*at, '=') + 1 : *at;
             word += strncmp(word, "./", 2) == 0 ? 2 : 0;
             size_t length = strlen(word);
             if (length > 0 && strncmp(word, path, length) == 0 &&
-                (path[length] == 0 || path[length] == '/' || word[length - 1] == '/')) {
+                (path[length] == 0 || (is_configuration && (path[length] == '/' || word[length - 1] == '/')))) {
                 return true;
             }
         }

@@ -206,7 +206,7 @@ def test_credentials_that_the_product_wrote_stay_behind(build):
 
 def test_untracked_data_stays_behind(build):
     named = {"conf/a.yaml": "", "one.json": "", "pins.in": ""}
-    private = {"patients.csv": "", "conf2/notes.txt": "", "one.json.bak": ""}
+    private = {"patients.csv": "", "conf/patients.csv": "", "conf2/notes.txt": "", "one.json.bak": ""}
     with project(build, {"tracked.yaml": "", "new/module.py": "", **named, **private}) as me:
         check(set(private) < me.shipped(), "outside a repository, files are missing")
         check(all(f"shipping {name}: " in me.done.stderr for name in private), me.done.stderr)
