@@ -171,7 +171,11 @@ enum dl_rc sy_folder_observe(struct sy_folder *folder, const char *name, struct 
         return DL_OK;
     }
     bool is_open = folder->is_live && (is_open_for_writing(fd) || lseek(fd, 0, SEEK_END) != before.st_size);
-    const char *flaw = spans_signal(folder, name, &before) ? SIGNALED : may_be_cut(folder, &before) ? CUT : "";
+    bool is_scripts = sy_area_of(name) != SY_AREA_REVISIONS; /* The package puts its records in place whole. */
+    const char *flaw = !is_scripts                           ? ""
+                       : spans_signal(folder, name, &before) ? SIGNALED
+                       : may_be_cut(folder, &before)         ? CUT
+                                                             : "";
     snprintf(found.reason, sizeof found.reason, "%s", is_open ? OPEN : flaw);
     enum dl_rc rc = found.reason[0] != 0 ? sy_file_check_unfinished(path, &found, known, err) : DL_OK;
     rc = rc == DL_OK ? sy_file_hash(fd, found.size, -1, found.hash, err) : rc;
