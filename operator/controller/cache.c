@@ -132,8 +132,17 @@ static uint32_t gpus_of(const struct op_controller *c, const struct op_object *o
 {
     const struct op_device_catalog catalog = op_devices_catalog(c, object->namespace);
     const cJSON *spec = dl_json_member(object->json, "spec");
-    return op_gpus_of(&catalog, spec, op_tree_named(dl_json_member(spec, "containers"), op_kind_name(OP_LEARNER)))
-        .count;
+    const cJSON *container = op_tree_named(dl_json_member(spec, "containers"), op_kind_name(OP_LEARNER)), *status;
+    struct op_gpus gpus = op_gpus_of(&catalog, spec, container);
+    uint32_t allocated = 0;
+    cJSON_ArrayForEach(status, dl_json_member(dl_json_member(object->json, "status"), "resourceClaimStatuses"))
+    {
+        char key[OP_KEY_MAX];
+        bool has_key = op_key_write(key, object->namespace, dl_json_text(status, "resourceClaimName", ""));
+        const struct op_device_claim *claim = has_key ? op_map_get(&c->devices->claims, key) : NULL;
+        allocated += claim != NULL ? claim->gpu_count : 0;
+    }
+    return gpus.is_open ? DL_MAX(allocated, gpus.count) : gpus.count;
 }
 
 void op_cache_on_pod(struct op_controller *c, const struct op_object *object)

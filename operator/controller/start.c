@@ -238,7 +238,7 @@ static void tell_avoided(const struct turn *t, const struct op_render *render)
         char action[128];
         snprintf(action, sizeof action, "Avoid %s", render->avoided_nodes[i]);
         op_job_event(t->c, t->job, true, "NodeAvoided", action,
-                     "learners keep crashing or cannot start on node %s; new ones avoid it for now",
+                     "node %s has a broken GPU, or learners keep failing there; new ones avoid it for now",
                      render->avoided_nodes[i]);
     }
 }

@@ -206,6 +206,7 @@ struct op_device_claim *op_device_claim_read(const cJSON *object)
     cJSON_ArrayForEach(result, results)
     {
         if (!dl_json_bool(result, "adminAccess", false) && dl_json_member(result, "shareID") == NULL) {
+            claim->gpu_count += strncmp(dl_json_text(result, "driver", ""), "gpu.", strlen("gpu.")) == 0;
             claim->devices[claim->device_count++] =
                 id_of(dl_json_text(result, "driver", ""), dl_json_text(result, "pool", ""),
                       dl_json_text(result, "device", ""));

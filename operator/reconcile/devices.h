@@ -56,7 +56,7 @@ struct op_device_request {
 struct op_device_claim {
     char pod[OP_POD_UID_MAX]; /* The only pod for which it is reserved; "": there is none, or there are several. */
     bool is_allocated, is_reserved;
-    uint32_t device_count, request_count;
+    uint32_t device_count, gpu_count, request_count;
     uint64_t *devices;                  /* The ids of those that no other claim can get. */
     struct op_device_request *requests; /* Only while it is not allocated. */
 };

@@ -232,8 +232,8 @@ static void scavenge_pool(struct op_planner *planner, uint32_t pool)
         op_order_defers(planner, size > 0 || op_order_has_first(planner) ? OP_TIER_FURTHER : OP_TIER_FIRST)) {
         return;
     }
-    int64_t due_ns =
-        state->has_grown ? state->grown_ns + wanted->cooldown_ns : planner->started_ns + wanted->cooldown_ns;
+    bool is_first = !state->has_grown && size == 0 && !op_order_has_first(planner);
+    int64_t due_ns = (state->has_grown ? state->grown_ns : planner->started_ns) + (is_first ? 0 : wanted->cooldown_ns);
     due_ns = DL_MAX(due_ns, state->backoff_until_ns);
     if (planner->now_ns < due_ns) {
         op_planner_wake(planner, due_ns);

@@ -270,6 +270,12 @@ void op_problem_of_pod(const struct op_pod *pod, const struct op_pod_events *eve
     if (!is_extra) {
         find_unplaced(pod, events, name, now_ns, &found);
     }
+    if (pod->kind == OP_LEARNER && pod->awaits_claim &&
+        strcmp(events->other_reason, "FailedResourceClaimCreation") == 0 &&
+        strstr(events->other, "not found") != NULL) {
+        op_problem_set(&found, OP_PROBLEM_UNSCHEDULABLE, "pod %s: %s (create that ResourceClaimTemplate)", name,
+                       events->other);
+    }
     if (pod->is_gated && !is_extra) {
         op_problem_set(&found, OP_PROBLEM_QUEUED, "pod %s waits at scheduling gate %s (%s)", name, pod->message,
                        advice_on_gate(pod));

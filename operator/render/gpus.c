@@ -103,10 +103,10 @@ struct op_gpus op_gpus_of(const struct op_device_catalog *catalog, const cJSON *
     bool is_unknown = false;
     cJSON_ArrayForEach(item, dl_json_member(all, "limits")) /* Kubernetes requires a limit for each device. */
     {
-        double amount = item->string != NULL ? op_container_request(container, item->string) : 0;
-        gpus.has_devices = gpus.has_devices || (amount > 0 && strchr(item->string, '/') != NULL);
-        gpus.count +=
-            amount > 0 && amount < UINT16_MAX && is_gpu_resource(catalog, item->string) ? (uint32_t)amount : 0;
+        const char *name = item->string != NULL ? item->string : "";
+        double amount = op_container_request(container, name);
+        gpus.has_devices = gpus.has_devices || (amount > 0 && strchr(name, '/') != NULL);
+        gpus.count += amount > 0 && amount < UINT16_MAX && is_gpu_resource(catalog, name) ? (uint32_t)amount : 0;
     }
     cJSON_ArrayForEach(item, dl_json_member(all, "claims"))
     {

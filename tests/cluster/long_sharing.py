@@ -96,7 +96,7 @@ class Team(zoned.Cluster):
                            "spec": {"training": {"tokenBudget": 10**12}, "learners": {"min": 0, "pools": [pool]}}})
 
 
-def scenario(*arguments):
+def scenario(*arguments, ways=RESOURCES):
     def in_one_way(steps, way):
         async def on_eight_nodes(team):
             team.way = way
@@ -118,7 +118,7 @@ def scenario(*arguments):
         run.__name__ = f"{steps.__name__}_by_{way}"
         return run
 
-    return lambda steps: SCENARIOS.extend(in_one_way(steps, way) for way in RESOURCES)
+    return lambda steps: SCENARIOS.extend(in_one_way(steps, way) for way in ways)
 
 
 async def favor(team, most):
@@ -166,6 +166,9 @@ async def another_teams_pod_gets_only_what_it_needs(team):
     check(ranks == {"4", "8"}, f"the learners start {ranks} processes")
     await team.add_other_teams_pod("too-many", 9)
     await team.add_other_teams_pod("elsewhere", 1, nodeSelector={"no": "such"})
+    await team.add_other_teams_pod("lonely", 8, affinity={"podAffinity": {
+        "requiredDuringSchedulingIgnoredDuringExecution": [
+            {"labelSelector": {"matchLabels": {"no": "such"}}, "topologyKey": "kubernetes.io/hostname"}]}})
     await asyncio.sleep(15)
     check(team.learners() == before, "a pod that cannot run has evicted a learner")
     began = time.monotonic()
@@ -185,6 +188,26 @@ async def a_regular_learner_gets_quota_from_a_job_that_scavenges(team):
     await team.have(idle=4)
     await team.add_job("steady", 8, 1, is_regular=True)
     await team.have(idle=3, steady=1)
+
+
+@scenario(ways=["claim"])
+async def gpu_hours_follow_a_claim_for_all_devices(team):
+    await team.add_job("all", 8, 1, resourceClaims=[{"name": "gpus", "resourceClaimTemplateName": "all"}])
+    for _ in range(60):
+        if any("create that ResourceClaimTemplate" in line for line in await team.said()):
+            break
+        await asyncio.sleep(1)
+    else:
+        check(False, f"the missing template is not named: {await team.said()}")
+    request = {"name": "gpus", "exactly": {"deviceClassName": CLASS, "allocationMode": "All"}}
+    await team.api.must("POST", f"{DEVICES}/namespaces/{team.space}/resourceclaimtemplates", {
+        "metadata": {"name": "all"}, "spec": {"spec": {"devices": {"requests": [request]}}}})
+    await team.have(all=1)
+    began = time.time()
+    await asyncio.sleep(40)
+    hours = (await team.job())["status"]["outcome"]["gpuHours"]
+    gpus = hours["pools"][0]["held"] * 3600 / (hours["countedUntil"] - began)
+    check(7.5 < gpus < 9, f"the learner counts as {gpus} GPUs")
 
 
 if __name__ == "__main__":
