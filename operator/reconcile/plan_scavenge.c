@@ -232,7 +232,10 @@ static void scavenge_pool(struct op_planner *planner, uint32_t pool)
         op_order_defers(planner, size > 0 || op_order_has_first(planner) ? OP_TIER_FURTHER : OP_TIER_FIRST)) {
         return;
     }
-    bool is_first = !state->has_grown && size == 0 && !op_order_has_first(planner);
+    bool is_first = !state->has_grown && !op_order_has_first(planner); /* Regular learners get a head start. */
+    for (uint32_t i = 0; i < planner->wanted->pool_count; i++) {
+        is_first = is_first && op_pool_base_size(planner, i) == 0;
+    }
     int64_t due_ns = (state->has_grown ? state->grown_ns : planner->started_ns) + (is_first ? 0 : wanted->cooldown_ns);
     due_ns = DL_MAX(due_ns, state->backoff_until_ns);
     if (planner->now_ns < due_ns) {
