@@ -90,6 +90,8 @@ class AbsentShard(Outage):
     """The outage outlasts the budget. The learners keep their work, so the result must be right."""
 
     kind = "absent-shard"
+    # The job makes up for what the shard has missed, and reports that shortfall meanwhile.
+    true_warnings = f"{OUTAGE}|without a connection|TrainingTrouble"
 
     def act(self, job):
         self.begin(job)

@@ -33,7 +33,7 @@ const char *sy_shortfall_remedy(const struct sy_core *core, uint32_t m)
                                : "its pushes are rejected, so check its loss, data and learning rate";
     }
     if (core->count.members[m].offline_tokens > view.tokens_lost / 2) {
-        return "it trained for too long without a connection, so check its network for outages";
+        return "it trained for too long without a connection, so check the network and the syncer for outages";
     }
     if (core->links.tuning.limit == SY_LIMIT_DISK) {
         return "give the syncer a faster volume";
