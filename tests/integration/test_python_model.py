@@ -254,7 +254,7 @@ def test_files_belong_to_the_weights_beside_them(build):
         job.until(lambda: "description from learner=1" in job.log("syncer-0"), "the second description")
         merged = job.status()["round"]
         job.until(lambda: job.status()["round"] > merged + 2, "its commit")
-        job.post("/finish")
+        job.post("/stop")  # Finished weights would not give way to those of a rollback.
         job.result("second.0")
         (final / "config.json").write_text("edited")
         job.export(as_local_run=True)
@@ -353,7 +353,8 @@ def test_fine_tuning_resnet18(build):
         before = job.call(lambda: accuracy({}), 600)  # This also downloads the model.
         for number in (0, 1):
             job.fork_learner(f"learner{number}", number, lambda: fit(
-                pretrained(), lambda model: nn.functional.cross_entropy(*classify(model, 16)), 2e-3, decay_steps=56))
+                pretrained(), lambda model: nn.functional.cross_entropy(*classify(model, 16)), 2e-3, decay_steps=56,
+                scheduler=False))
         job.until(lambda: min(job.learner(number)["step"] for number in (0, 1)) >= 64, "64 steps each")
         check("training.stage" in job.status()["audit"]["warnings"]["stage"], "a long job is not told of its stage")
         job.post("/finish")
