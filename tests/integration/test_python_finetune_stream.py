@@ -53,8 +53,8 @@ def test_exported_model_has_learned_the_stream(build):
     before = loss_of(model, held_out)
     with run:
         run.exit(600)
-        final, own = (loss_of(folder, held_out) for folder in (run.dir / "final", run.folder / "tuned" / "learner-0"))
-        print(f"held-out loss: {before:.3f} before, {final:.3f} exported, {own:.3f} in learner 0")
+        final, own = (loss_of(folder, held_out) for folder in (run.dir / "final", run.folder / "tuned"))
+        print(f"held-out loss: {before:.3f} before, {final:.3f} exported, {own:.3f} as the script has saved it")
         check(final < before - 0.8 and abs(final - own) < 0.02, "the export is not the fine-tuned model")
         tape = sqlite3.connect(next(run.dir.rglob("tape.db")))
         batches = tape.execute("SELECT sum(counted) FROM leases").fetchone()[0]

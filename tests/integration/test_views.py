@@ -131,6 +131,10 @@ ENDS = {
     "SyncerFailed": (own_job(sync={"quorum": 2, "finishSeconds": 1}, **SHORT), ["--", *PROGRAM, "wide", "wait=0.002"],
                      None, 1, "merging has stopped"),
     "EvaluatorFailed": (manifest(TEXT, **SHORT), ["--bin-dir", "bin"], None, 1, "evaluator ended with exit code 2"),
+    "ScriptFailed": (own_job(**SHORT), ["--", "sh", "-c", '"$@" && echo no such metric; exit 1', "sh", *PROGRAM], None, 1,
+                     "no such metric"),
+    "ExportFailed": (own_job(**SHORT), ["--", "sh", "-c", 'mkdir -p "$DILOCO_RUN/final/model.safetensors/x"; exec "$@"',
+                                        "sh", *PROGRAM], None, 1, "export"),
     "Interrupted": (own_job(**ENDLESS), ["--", *PROGRAM], kill_supervisor, -signal.SIGKILL, "--resume"),
 }
 
