@@ -106,7 +106,7 @@ static void share_out(struct op_usage *usage, const struct dl_job_status *view, 
 static void follow_tokens(struct op_usage *usage, const struct dl_job_status *view)
 {
     double merged = view->tokens_merged - usage->tokens_merged, lost = view->tokens_lost - usage->tokens_lost;
-    double computed[OP_USAGE_POOLS_MAX], wasted[OP_USAGE_POOLS_MAX], all = 0;
+    double computed[OP_USAGE_POOLS_MAX] = {}, wasted[OP_USAGE_POOLS_MAX] = {}, all = 0;
     bool is_rollback = merged < 0;
     share_out(usage, view, is_rollback ? 0 : merged + lost, false, computed);
     share_out(usage, view, lost, true, wasted);
