@@ -2,6 +2,7 @@
 """A JAX learner that joins with a fresh optimizer takes steps of the usual length."""
 import functools
 import os
+import signal
 
 from lib.ensemble import check, main
 from lib.jax_jobs import Job, diloco, jax, sharded, whole
@@ -31,6 +32,8 @@ def step_lengths(steps):
         params, opt_state = learner.initial()
         for noise in np.random.default_rng(0).standard_normal((steps, 2048), np.float32):
             before = whole(params)[0]
+            if steps == 2 and lengths:  # With a notice, it sends its work. A job without any would start anew.
+                signal.raise_signal(signal.SIGTERM)
             params, opt_state = learner.step(*train_step(params, opt_state, noise), tokens=1)
             lengths.append(float((whole(params)[0] - before).std()) / WARM)
     check(params["w"].sharding.is_equivalent_to(sharding, 1), "the sharding has changed")
