@@ -20,7 +20,8 @@ from ..shards import local
 _SAMPLE = 64  # Elements by which a copy is recognized.
 _COSINE_MIN = 0.9  # Between the moves of an average and of the weights.
 _STARTED_OVER = ("the script keeps a moving average or a best copy of the weights, which has started over from "
-                 "untrained ones in this learner: pass it to diloco.Learner or the callback as state={'ema': ema}")
+                 "untrained ones in this learner: pass it to diloco.Learner or the callback as state={'ema': ema}, "
+                 "and update it in place")
 _Pairs = list[tuple[torch.Tensor, torch.Tensor]]  # Each tensor of a copy, and the model's.
 
 
