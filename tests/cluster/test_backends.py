@@ -27,25 +27,33 @@ sys.excepthook = lambda *error: (traceback.print_exception(*error), sys.exit(2))
 
 
 class Probe(transformers.TrainerCallback):
-    has_begun = False
+    optimizer = None
 
-    def note(self, when, optimizer):
-        states = list(optimizer.state.values())
+    def note(self, when):
+        states = list(self.optimizer.state.values())
         adam = [max((int(one["step"]) for one in states), default=0),
                 sum(one["exp_avg_sq"].double().sum().item() for one in states)]
         with (diloco.results_dir() / "adam.jsonl").open("a") as file:
             print(json.dumps([when, *adam]), file=file)
 
     def on_step_begin(self, args, state, control, optimizer, **_):
-        if not self.has_begun:
-            self.note("begin", optimizer)
-        self.has_begun = True
+        if self.optimizer is None:
+            self.optimizer = optimizer
+            self.note("begin")
         time.sleep(0 if (SIGNS / "hurry").exists() else 0.4)
         if (SIGNS / "fail").exists():
             raise KeyError("labels")
 
-    def on_train_end(self, args, state, control, optimizer, **_):
-        self.note("end", optimizer)
+    def train(self, trainer):
+        try:
+            trainer.train()
+        except diloco.Interrupted:
+            self.note("end")
+            raise
+        self.note("end")
+
+
+probe = Probe()
 
 
 def main('''
@@ -144,8 +152,8 @@ class Cluster(Backend):
 
 
 def go_through(me, data):
-    script = (ROOT / "docs/examples/lora_trainer.py").read_text()
-    script = script.replace("\ndef main(", PROBE).replace("callbacks=[job]", "callbacks=[job, Probe()]")
+    script = (ROOT / "docs/examples/lora_trainer.py").read_text().replace("trainer.train()", "probe.train(trainer)")
+    script = script.replace("\ndef main(", PROBE).replace("callbacks=[job]", "callbacks=[job, probe]")
     (me.folder / "train.py").write_text(script)
     me.write_job(BUDGET)
     me.launch("job.yaml", "--", "python3", "train.py", data / "model", data / "notes.txt")
