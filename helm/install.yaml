@@ -1874,6 +1874,9 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
   name: diloco-operator-pods
+  annotations:
+    # `diloco check --cluster` reads this.
+    diloco.dev/service-accounts: "[]"
   labels:
     app.kubernetes.io/name: diloco
     app.kubernetes.io/instance: diloco

@@ -18,6 +18,8 @@ static const struct op_resource classes = {"storage.k8s.io", "v1", "storageclass
 static const struct op_resource drivers = {"storage.k8s.io", "v1", "csidrivers", "CSIDriver", false};
 static const struct op_resource volumes = {"", "v1", "persistentvolumes", "PersistentVolume", false};
 static const struct op_resource quotas = {"", "v1", "resourcequotas", "ResourceQuota", true};
+static const struct op_resource policies = {"admissionregistration.k8s.io", "v1", "validatingadmissionpolicies",
+                                            "ValidatingAdmissionPolicy", false};
 
 /* Pods of one kind, each with a claim of `volume` bytes unless that is 0. */
 struct group {
@@ -358,6 +360,47 @@ static void check_nodes(const struct survey *s)
     }
 }
 
+/* --- service accounts --- */
+
+/* The chart's policy applies only to the operator's requests, so a dry run of the user's would not show it. With
+ * several operators, any of them may be the job's. */
+static bool is_forbidden(const cJSON *list, const char *account)
+{
+    bool has_policy = false, is_allowed = false;
+    const cJSON *policy, *allowed;
+    cJSON_ArrayForEach(policy, dl_json_member(list, "items"))
+    {
+        const cJSON *annotations = dl_json_member(dl_json_member(policy, "metadata"), "annotations");
+        DL_AUTO_JSON cJSON *accounts = cJSON_Parse(dl_json_text(annotations, "diloco.dev/service-accounts", ""));
+        has_policy = has_policy || accounts != NULL;
+        cJSON_ArrayForEach(allowed, accounts)
+        {
+            is_allowed = is_allowed || (cJSON_IsString(allowed) && strcmp(allowed->valuestring, account) == 0);
+        }
+    }
+    return has_policy && !is_allowed;
+}
+
+static void check_accounts(const struct survey *s)
+{
+    DL_AUTO_JSON cJSON *list = NULL;
+    for (uint32_t i = 0; i < s->spec->learners.pool_count + 2; i++) {
+        const struct group *group = i == 0 ? &s->first : i == 1 ? &s->evaluator : &s->learners[i - 2];
+        const char *account = dl_json_text(dl_json_member(group->pod, "spec"), "serviceAccountName", "default");
+        if (strcmp(account, "default") == 0) {
+            continue;
+        }
+        list = list != NULL ? list : list_if_possible(s, &policies);
+        if (is_forbidden(list, account)) {
+            fprintf(stderr,
+                    "warning: the job waits until the operator's chart allows the service account %s: add it to "
+                    "podPolicy.serviceAccounts\n",
+                    account);
+            return;
+        }
+    }
+}
+
 static enum dl_rc check_all(struct survey *s, bool keeps_name, struct dl_err *err)
 {
     DL_AUTO_JSON cJSON *class_list = NULL;
@@ -368,6 +411,7 @@ static enum dl_rc check_all(struct survey *s, bool keeps_name, struct dl_err *er
         return rc;
     }
     check_nodes(s);
+    check_accounts(s);
     const char *secret = s->spec->bucket.secret_name;
     if (secret[0] != 0 && look_up(s, &op_res_secrets, secret) == DL_ENOTFOUND) {
         fprintf(stderr, "warning: the job waits until namespace %s has the Secret %s of spec.bucket.secretName\n",

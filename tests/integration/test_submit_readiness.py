@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """What `diloco submit` and `check --cluster` find out before a job exists, against a mock API server."""
 
+import json
 import sys
 import threading
 from pathlib import Path
@@ -12,6 +13,7 @@ from test_submit_api import Api, cluster
 
 CLASSES, VOLUMES = "/apis/storage.k8s.io/v1/storageclasses", "/api/v1/persistentvolumes"
 QUOTAS, NODES = "/api/v1/namespaces/one/resourcequotas", "/api/v1/nodes"
+POLICIES = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies"
 FORBIDDEN = "forbidden"
 
 
@@ -46,6 +48,11 @@ def node(memory="64Gi", labels=None, **spec):
     ]
 
 
+def policy(*accounts):
+    return {"metadata": {"annotations": {"diloco.dev/service-accounts": json.dumps(accounts)}}}
+
+
+ACCOUNT = "  syncer: {template: {spec: {serviceAccountName: syncer}}}\n"
 GP2 = [storage_class("gp2", "kubernetes.io/aws-ebs", default=None)]
 NAMED = "  syncer: {storage: {storageClassName: gp2}}\n"
 GPUS = JOB.replace(
@@ -104,6 +111,12 @@ CASES = [
     ({QUOTAS: quota("requests.nvidia.com/gpu", "47")}, GPUS, 0, "the job needs 48"),
     ({NODES: node(taints=[{"key": "nvidia.com/gpu", "effect": "NoSchedule"}])}, JOB, 0, "no present node may run"),
     ({NODES: node(labels={"karpenter.sh/capacity-type": "spot"})}, JOB, 0, "no present node may run"),
+    ({POLICIES: [policy("syncers"), {}]}, JOB + ACCOUNT, 0, "service account syncer: add it"),
+    ({POLICIES: [policy()]}, GPUS.replace("{containers", "{serviceAccountName: own, containers"), 0, "account own"),
+    ({POLICIES: [policy(), policy("other", "syncer")]}, JOB + ACCOUNT, 0, None),
+    ({POLICIES: [policy()]}, JOB, 0, None),
+    ({POLICIES: [{}]}, JOB + ACCOUNT, 0, None),
+    ({POLICIES: FORBIDDEN}, JOB + ACCOUNT, 0, None),
     ({NODES: node("1Mi")}, JOB, 0, "GiB of memory"),
     ({}, JOB + '  bucket: {url: "s3://b/f", endpoint: "http://127.0.0.1:1", secretName: keys}\n', 0, "Secret keys"),
 ]

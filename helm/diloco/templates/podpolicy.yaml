@@ -95,6 +95,9 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
   name: {{ $name }}-pods
+  annotations:
+    # `diloco check --cluster` reads this.
+    diloco.dev/service-accounts: {{ .Values.podPolicy.serviceAccounts | toJson | quote }}
   labels:
     {{- include "diloco.labels" . | nindent 4 }}
 spec:
