@@ -125,7 +125,7 @@ enum dl_rc op_cluster_checkpoints_print(struct op_cluster *cluster, struct dl_er
     if (rc != DL_OK) {
         return rc;
     }
-    printf("%-10s %-20s %-20s %14s %8s %s\n", "ID", "NAME", "TIME", "TOKENS", "LOSS", "STATE");
+    printf("%-10s %-20s %-20s %14s %8s %s\n", "ID", "NAME", "TIME", "TOKENS", "VAL-LOSS", "STATE");
     for (uint32_t i = list.found.count; i-- > 0;) {
         print_row(&list.found.list[i], list.shards);
     }

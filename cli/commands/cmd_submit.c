@@ -238,7 +238,9 @@ static void print_next_steps(const struct op_cluster_place *place, const struct 
         op_cluster_place_print(place, stdout);
         putchar('\n');
     }
-    if (has_ended && !has_weights) {
+    if (has_weights) {
+        puts("With --run first, the export is copied from the top folder of the job's output volume.");
+    } else if (has_ended) {
         puts("To ship a fix from this folder and train on, leave out --keep-code.");
     }
 }

@@ -58,7 +58,7 @@ bool op_view_add_point(struct op_view *view, const struct dl_validation *validat
 void op_view_interrupt(struct op_view *view)
 {
     static const char why[] =
-        "the supervisor was killed or the machine went down; resume with `diloco run --resume RUN`";
+        "the supervisor was killed, the disk was full, or the machine went down; resume with `diloco run --resume RUN`";
     struct op_outcome *outcome = &view->outcome;
     snprintf(view->phase, sizeof view->phase, "Interrupted");
     snprintf(view->message, sizeof view->message, "%s", why);

@@ -73,8 +73,8 @@ static int list(const struct sy_export_options *options)
     if (count == 0) {
         puts("no checkpoints");
     } else {
-        printf("%-8s %-20s %-20s %10s %14s %8s %-9s %s\n", "ID", "NAME", "TIME", "ROUNDS", "TOKENS", "LOSS", "STATE",
-               "VERSIONS");
+        printf("%-8s %-20s %-20s %10s %14s %8s %-9s %s\n", "ID", "NAME", "TIME", "ROUNDS", "TOKENS", "VAL-LOSS",
+               "STATE", "VERSIONS");
     }
     for (uint32_t i = 0; i < count; i++) {
         char when[DL_TIME_TEXT_MAX];

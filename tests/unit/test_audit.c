@@ -128,7 +128,7 @@ static void test_learners_that_report_nothing_or_nonsense_give_one_line(void)
     sy_audit_on_join(&audit, 1, 12);
     struct dl_audit out = verdict(BUDGET);
     CU_ASSERT_EQUAL(warned(out), 0);
-    CU_ASSERT_STRING_EQUAL(out.summary, "coverage not checked; rate not reported; 1 rejoin");
+    CU_ASSERT_STRING_EQUAL(out.summary, "coverage not checked; learning rate unknown; 1 rejoin");
 }
 
 static void test_a_file_is_shared_unless_one_learner_or_the_main_role_writes_it(void)

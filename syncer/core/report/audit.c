@@ -317,7 +317,7 @@ static void describe_coverage(const struct sy_audit_job *job, const struct dl_co
 /* A learner that crashes before it joins is restarted too, but only the operator sees that. So these are rejoins. */
 static void summarize(const struct sy_audit *audit, const struct sy_audit_job *job, struct dl_audit *out)
 {
-    char data[176] = "coverage not checked", rate[80] = "rate not reported", moments[64] = "";
+    char data[176] = "coverage not checked", rate[88] = "learning rate unknown", moments[64] = "";
     _Static_assert(sizeof data + sizeof rate + sizeof moments + 40 <= sizeof out->summary, "no part is cut");
     if (out->coverage.items > 0) {
         describe_coverage(job, &out->coverage, data, sizeof data);
@@ -326,8 +326,12 @@ static void summarize(const struct sy_audit *audit, const struct sy_audit_job *j
                  floor(100 * counted_share(audit, job)));
     }
     if (!isnan(out->final_rate)) {
-        snprintf(rate, sizeof rate, "rate at %.0f %% of its peak, %" PRIu64 " steps at zero", 100 * out->final_rate,
-                 out->zero_rate_steps);
+        char zero[44] = "";
+        if (out->zero_rate_steps > 0) {
+            snprintf(zero, sizeof zero, ", and zero in %" PRIu64 " step%s", out->zero_rate_steps,
+                     out->zero_rate_steps == 1 ? "" : "s");
+        }
+        snprintf(rate, sizeof rate, "learning rate at %.0f %% of its peak%s", 100 * out->final_rate, zero);
     }
     if (out->moments_fresh > 0) {
         snprintf(moments, sizeof moments, "%" PRIu64 " start%s with fresh optimizer moments; ", out->moments_fresh,
