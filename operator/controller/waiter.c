@@ -16,8 +16,8 @@ static bool wants_room(const cJSON *object)
     const cJSON *spec = dl_json_member(object, "spec");
     struct op_pod pod = {};
     op_pod_read_state(object, &pod);
-    return pod.is_unschedulable && !pod.is_nominated && !pod.lacks_companion && !pod.is_leaving && pod.node[0] == 0 &&
-           (pod.is_far_from_volume || !op_pod_waits_for_volume(&pod)) &&
+    return pod.is_unschedulable && !pod.is_nominated && !pod.has_unmet_affinity && !pod.is_leaving &&
+           pod.node[0] == 0 && (pod.is_far_from_volume || !op_pod_waits_for_volume(&pod)) &&
            !dl_json_is(spec, "preemptionPolicy", "Never") &&
            strcmp(dl_json_text(spec, "schedulerName", "default-scheduler"), "default-scheduler") == 0;
 }

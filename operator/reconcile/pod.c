@@ -282,8 +282,8 @@ static void read_placement(const cJSON *status, struct op_pod *out)
     const char *message = text_of(scheduled, "message");
     copy(out->message, sizeof out->message, message);
     /* The scheduler names each node's first obstacle. It checks resources, then affinity, and then devices. */
-    out->lacks_companion = strstr(message, "didn't match pod affinity") != NULL &&
-                           strstr(message, "Insufficient") == NULL && strstr(message, "cannot allocate") == NULL;
+    out->has_unmet_affinity = strstr(message, "didn't match pod affinity") != NULL &&
+                              strstr(message, "Insufficient") == NULL && strstr(message, "cannot allocate") == NULL;
     /* The scheduler has used both wordings. */
     out->is_far_from_volume = strstr(message, "volume node affinity conflict") != NULL ||
                               strstr(message, "didn't match PersistentVolume's node affinity") != NULL;

@@ -56,7 +56,7 @@ struct op_pod {
     bool is_ready;
     bool is_unschedulable;
     bool is_far_from_volume;  /* It is unschedulable, and some nodes are ruled out by where its volume is. */
-    bool lacks_companion;     /* It is unschedulable for its affinity to other pods, and no node lacks only room. */
+    bool has_unmet_affinity;  /* It is unschedulable for its affinity to other pods, and no node lacks only room. */
     bool has_term;            /* A syncer that prepares for a failover, */
     uint32_t term;            /* and its term. */
     uint32_t claim;           /* The number of the claim that a syncer mounts (claim.h). */

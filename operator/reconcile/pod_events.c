@@ -175,10 +175,14 @@ bool op_pod_is_coming(const struct op_pod *pod, const struct op_pod_events *even
     return pod->phase == OP_POD_PENDING && op_pod_events_is_pulling(events) && now_ns < events->pulling_ns + OP_PULL_NS;
 }
 
+const char *op_pod_events_claim_failure(const struct op_pod_events *events, const char *words)
+{
+    return strcmp(events->other_reason, "FailedResourceClaimCreation") == 0 ? strstr(events->other, words) : NULL;
+}
+
 void op_pod_events_apply(const struct op_pod_events *events, struct op_instance *instance)
 {
-    bool is_refused = strcmp(events->other_reason, "FailedResourceClaimCreation") == 0 && instance->awaits_claim;
-    instance->claim_refusal = is_refused ? strstr(events->other, "exceeded quota") : NULL;
+    instance->claim_refusal = instance->awaits_claim ? op_pod_events_claim_failure(events, "exceeded quota") : NULL;
     instance->node_due_ns = op_pod_events_node_due_ns(events);
     instance->is_refused = instance->state == OP_PENDING && op_pod_events_is_refused(events);
     instance->is_unsupported = instance->is_refused && strstr(events->refusal, "matchFields") != NULL;

@@ -45,6 +45,8 @@ bool op_pod_events_is_pulling(const struct op_pod_events *events);
 bool op_pod_events_has_other(const struct op_pod_events *events);
 /* Whether that is a failure, as opposed to a remark such as that of a policy engine. */
 bool op_pod_events_has_other_failure(const struct op_pod_events *events);
+/* If a resource claim could not be created, returns the message from `words` on. NULL: it has no such words. */
+const char *op_pod_events_claim_failure(const struct op_pod_events *events, const char *words);
 /* Whether the pod's node is on its way, or its image is being pulled. */
 bool op_pod_is_coming(const struct op_pod *pod, const struct op_pod_events *events, int64_t now_ns);
 

@@ -270,9 +270,7 @@ void op_problem_of_pod(const struct op_pod *pod, const struct op_pod_events *eve
     if (!is_extra) {
         find_unplaced(pod, events, name, now_ns, &found);
     }
-    if (pod->kind == OP_LEARNER && pod->awaits_claim &&
-        strcmp(events->other_reason, "FailedResourceClaimCreation") == 0 &&
-        strstr(events->other, "not found") != NULL) {
+    if (pod->kind == OP_LEARNER && pod->awaits_claim && op_pod_events_claim_failure(events, "not found") != NULL) {
         op_problem_set(&found, OP_PROBLEM_UNSCHEDULABLE, "pod %s: %s (create that ResourceClaimTemplate)", name,
                        events->other);
     }

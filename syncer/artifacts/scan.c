@@ -171,8 +171,8 @@ enum dl_rc sy_folder_observe(struct sy_folder *folder, const char *name, struct 
         return DL_OK;
     }
     bool is_open = folder->is_live && (is_open_for_writing(fd) || lseek(fd, 0, SEEK_END) != before.st_size);
-    bool is_scripts = sy_area_of(name) != SY_AREA_REVISIONS; /* The package puts its records in place whole. */
-    const char *flaw = !is_scripts                           ? ""
+    bool is_from_script = sy_area_of(name) != SY_AREA_REVISIONS; /* The package puts its records in place whole. */
+    const char *flaw = !is_from_script                       ? ""
                        : spans_signal(folder, name, &before) ? SIGNALED
                        : may_be_cut(folder, &before)         ? CUT
                                                              : "";
