@@ -281,10 +281,8 @@ static const struct dl_wire_field lease_request_fields[] = {
 };
 
 static const struct dl_wire_field lease_request_options[] = {
-    U32(lease_request, least, 0, UINT32_MAX),
-    COUNTER(lease_request, pass),
-    COUNTER(lease_request, offered_lease),
-    U32(lease_request, kept, 0, UINT32_MAX),
+    U32(lease_request, least, 0, UINT32_MAX), COUNTER(lease_request, pass),       COUNTER(lease_request, offered_lease),
+    U32(lease_request, kept, 0, UINT32_MAX),  COUNTER(lease_request, rest_lease), COUNTER(lease_request, rest_cursor),
 };
 
 static const struct dl_wire_field lease_fields[] = {

@@ -481,6 +481,8 @@ struct dl_wire_lease_request {
      * lease is shortened. Lease 0: it offers nothing. */
     uint64_t offered_lease;
     uint32_t kept;
+    /* The learner has trained up to this cursor, and leaves the rest of all its leases to others. Lease 0: it trains. */
+    uint64_t rest_lease, rest_cursor;
 };
 
 /* Positions `first` .. first + count - 1 of the job's data are the learner's to train on. Or `revoked`: all leases up

@@ -397,7 +397,8 @@ static void say_something_else(struct world *w, int conn)
             .last = fuzz_near(&w->in, 0), .batch = 1 + fuzz_below(&w->in, 64), .want = (uint8_t)fuzz_below(&w->in, 2)};
         if (request.want == 0) {
             request.least = request.kept = request.batch;
-            request.offered_lease = request.last;
+            *(request.batch % 4 == 0 ? &request.rest_lease : &request.offered_lease) = request.last;
+            request.rest_cursor = request.batch / 8;
         }
         sy_core_on_lease_request(core, now_ns, member, &request);
         break;

@@ -12,6 +12,7 @@ from lib.torch_jobs import LOSSLESS, Job, diloco, torch
 
 # isort: split
 import datasets
+from diloco._core import loader_lengths
 from lib.drawn_loop import Shards
 from torch.utils.data import DataLoader
 
@@ -111,6 +112,38 @@ def test_short_steps_repeat_data_only_while_the_job_ends(build):
     check(seconds <= stretched(ENDING_SECONDS), f"{len(spare)} steps in the next pass took {seconds:.1f} s")
 
 
+def train_one_epoch(number):
+    """Learner 1 joins only once learner 0 has had its last batch."""
+    while number > 0 and not pathlib.Path("last-batch").exists():
+        time.sleep(0.01)
+    loader_lengths.watch()
+    model, loader, seen = torch.nn.Linear(4, 4), DataLoader(range(800), 4, shuffle=True, num_workers=2), []
+    optimizer = torch.optim.AdamW(model.parameters())
+    with diloco.Learner(model, data=loader, optimizer=optimizer) as learner:
+        peer, epochs = learner.info.recovered_from, 0
+        for _ in learner.epochs(1):
+            epochs, length = epochs + 1, len(loader)
+            for index, batch in enumerate(loader, 1):
+                model(torch.ones(4)).sum().backward()
+                optimizer.step()
+                seen += batch.tolist()
+                time.sleep(0.02)
+                if index == length:
+                    pathlib.Path("last-batch").touch()
+                learner.step(tokens=len(batch))
+    return seen, epochs, peer
+
+
+def test_a_learner_that_waits_passes_on_its_items_and_its_state(build):
+    with Job(build, 800, learners=2) as job:
+        for number in range(2):
+            job.fork_learner(f"l{number}", number, functools.partial(train_one_epoch, number))
+        (first, epochs, _), (second, late_epochs, peer) = job.result("l0.0"), job.result("l1.0")
+    check(len(first) == 400 and epochs == late_epochs == 1, f"{len(first)} items; {epochs} and {late_epochs} epochs")
+    check(set(first + second) == set(range(800)), f"{800 - len(set(first + second))} items were missed")
+    check(peer == 0, "the late learner has not got the state of the waiting one")
+
+
 def test_a_tiny_dataset(build):
     check_one_pass(build, lambda _: DataLoader(range(200), 4, shuffle=True), 200, learners=4, batch=4)
 
@@ -152,4 +185,5 @@ if __name__ == "__main__":
     main([test_unequal_learners_with_prefetching_wrapped_loaders, test_a_tiny_dataset,
           test_a_stream_read_with_a_smaller_batch, test_a_stream_that_nobody_reads_beyond,
           test_uneven_shards_with_drop_last, test_mixed_streams_end_where_they_do_alone,
-          test_short_steps_repeat_data_only_while_the_job_ends])
+          test_short_steps_repeat_data_only_while_the_job_ends,
+          test_a_learner_that_waits_passes_on_its_items_and_its_state])

@@ -91,6 +91,7 @@ static void test_evaluator_receives_and_reports(void)
     CU_ASSERT_EQUAL(fake_peek(syncer, &syncer->metas), metas); /* It observes. */
     train_until(&learner, syncer, &syncer->pushes_merged, 6);
     struct diloco_info seen = {0};
+    CU_ASSERT(diloco_rest(evaluator.d, NULL) == DILOCO_EINVAL && diloco_rest(learner.d, NULL) == DILOCO_CONTINUE);
     CU_ASSERT_EQUAL(diloco_look(NULL, &seen, NULL), DILOCO_EINVAL);
     CU_ASSERT_EQUAL(diloco_look(learner.d, &seen, NULL), DILOCO_CONTINUE);
     CU_ASSERT(seen.step > 0 && seen.step == learner.info.step); /* It is no step. */

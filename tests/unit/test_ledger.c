@@ -387,6 +387,35 @@ static void test_an_offer_is_answered_once_it_is_durable_or_declined(void)
     rig_free(rig);
 }
 
+static void rest(struct rig *rig, uint32_t member, uint64_t last, uint64_t lease, uint64_t cursor)
+{
+    struct dl_wire_lease_request request = {
+        .last = last, .batch = 4, .least = 4, .rest_lease = lease, .rest_cursor = cursor};
+    sy_core_on_lease_request(rig->core, rig->now_ns, member, &request);
+    rig_event(rig);
+}
+
+static void test_a_learner_that_rests_keeps_only_what_it_has_trained_on(void)
+{
+    struct rig *rig = three_learners();
+    (void)grant(rig, 0, 0);
+    (void)grant(rig, 0, 1);
+    rest(rig, 0, 2, 1, 20);
+    (void)write_down(rig);
+    CU_ASSERT_EQUAL(rig_view(rig).data.queued, 32); /* The second lease ends at the high-water mark. */
+    CU_ASSERT_EQUAL(grant(rig, 1, 0).first, 20);
+    CU_ASSERT_EQUAL(grant(rig, 1, 3).first, 104);
+    rig_tick(rig, 1);
+    (void)write_down(rig);
+    CU_ASSERT(rig_view(rig).data.queued == 52 && rig_view(rig).data.leased == 20 + 32 + 52);
+
+    /* It trains again, on positions that it no longer has. */
+    CU_ASSERT_EQUAL(grant(rig, 0, 2).first, 52);
+    CU_ASSERT_EQUAL(push_with(rig, 0, 0, open_round(rig, 0), 2, 8), DL_VERDICT_ACCEPTED);
+    CU_ASSERT_EQUAL(rig_view(rig).data.queued, 0);
+    rig_free(rig);
+}
+
 static void test_no_lease_overtakes_a_lost_one(void)
 {
     struct rig *rig = three_learners();
@@ -606,6 +635,7 @@ UNIT_MAIN("ledger", {"ranges follow one another", test_ranges_follow_one_another
           {"a state that does not balance", test_a_state_that_does_not_balance_is_refused},
           {"nothing is lost", test_nothing_is_lost_or_counted_twice},
           {"granted once, told when durable", test_granted_once_told_when_durable},
+          {"a learner that rests", test_a_learner_that_rests_keeps_only_what_it_has_trained_on},
           {"no lease overtakes a lost one", test_no_lease_overtakes_a_lost_one},
           {"counted with the merge", test_counted_with_the_merge},
           {"given back when gone for good", test_given_back_when_gone_for_good},

@@ -2,6 +2,7 @@
 #include "common/wire/parts.h"
 #include "tests/unit/link_rig.h"
 #include "worker/link/core/bookmarks.h"
+#include "worker/link/core/lease.h"
 
 /* --- the job's data ---------------------------------------------------------------------------------------------- */
 
@@ -289,6 +290,26 @@ static void test_only_untaken_positions_are_offered(void)
     }
 }
 
+static void test_a_rest_lasts_until_data_is_used_again(void)
+{
+    for (int is_taken = 0; is_taken < 2; is_taken++) {
+        join_for_data(1);
+        wk_link_pace_data(link_, 0);
+        take(4);
+        wk_lease_boundary(link_);
+        take(8);
+        wk_link_rest(link_);
+        expect_request(1, 0);
+        CU_ASSERT(act.message->as.lease_request.rest_lease == 1 && act.message->as.lease_request.rest_cursor == 4);
+        wk_link_rest(link_);
+        CU_ASSERT_FALSE(wk_link_asks_for_data(link_));
+        is_taken ? take(1).count : wk_link_trained(link_, 4);
+        expect_request(1, 1);
+        CU_ASSERT_EQUAL(act.message->as.lease_request.rest_lease, 0);
+        end_data();
+    }
+}
+
 static void test_leases_that_nobody_asked_for(void)
 {
     begin(1);
@@ -419,4 +440,5 @@ UNIT_MAIN("link: data", {"data is taken in order", test_data_is_taken_in_order},
           {"unsent bookmarks", test_bookmarks_outlast_a_cut_and_have_a_limit},
           {"bookmarks and pushes", test_bookmarks_do_not_starve_a_push},
           {"a request for a bookmark", test_a_request_for_a_bookmark_gets_its_own_answer},
+          {"a rest", test_a_rest_lasts_until_data_is_used_again},
           {"only untaken positions are offered", test_only_untaken_positions_are_offered})

@@ -202,7 +202,8 @@ static void fill(enum dl_wire_type type, bool high)
         break;
     case DL_WIRE_TAPE: fill_tape(&sent.as.tape, high); break;
     case DL_WIRE_LEASE_REQUEST:
-        sent.as.lease_request = (struct dl_wire_lease_request){counter, high ? DL_WIRE_BATCH_MAX : 1, high, 0, 0, 0, 0};
+        sent.as.lease_request =
+            (struct dl_wire_lease_request){.last = counter, .batch = high ? DL_WIRE_BATCH_MAX : 1, .want = high};
         break;
     case DL_WIRE_LEASE:
         sent.as.lease = (struct dl_wire_lease){high ? counter : 1, counter, high ? UINT32_MAX : 0, high, 0, 0, 0};

@@ -508,6 +508,21 @@ int diloco_look(struct diloco *d, struct diloco_info *info, struct diloco_error 
     return DILOCO_CONTINUE;
 }
 
+int diloco_rest(struct diloco *d, struct diloco_error *error)
+{
+    if (d == NULL || d->phase == WK_PHASE_OPEN || d->role != DILOCO_LEARNER) {
+        return wk_set_error(error, DILOCO_EINVAL, "rest: only for a learner that has joined");
+    }
+    pthread_mutex_lock(&d->hub.lock);
+    if (d->phase != WK_PHASE_OVER) {
+        wk_link_rest(d->hub.link);
+        (void)wk_recovery_boundary(&d->recovery, &d->hub);
+    }
+    pthread_mutex_unlock(&d->hub.lock);
+    wk_net_wake(&d->hub);
+    return DILOCO_CONTINUE;
+}
+
 int diloco_pause(struct diloco *d, double seconds, struct diloco_error *error)
 {
     if (d == NULL || d->phase == WK_PHASE_OPEN || d->role != DILOCO_LEARNER || !(seconds >= 0)) {

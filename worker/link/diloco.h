@@ -466,9 +466,12 @@ DILOCO_API int diloco_shuffled(uint64_t seed, uint64_t items, uint64_t first, ui
 DILOCO_API int diloco_step(struct diloco *d, uint64_t tokens, float loss, struct diloco_info *info,
                            struct diloco_error *error);
 
-/* Fills `info` with what is known now, and changes nothing. For a learner that waits for the others without
- * training. */
+/* Fills `info` with what is known now, and changes nothing. */
 DILOCO_API int diloco_look(struct diloco *d, struct diloco_info *info, struct diloco_error *error);
+
+/* Call often in place of diloco_step while a learner waits for the others without training. Serves the state to
+ * joiners. After diloco_pace_data, other learners get the positions that no step has trained on. */
+DILOCO_API int diloco_rest(struct diloco *d, struct diloco_error *error);
 
 /* Returns 1 if a diloco_step that is called now would wait for a merge or for the step's parameters, and otherwise 0. A
  * trainer whose device runs behind the host lets it catch up first, so that its work counts as part of the step. */

@@ -62,6 +62,7 @@ static void bind(struct sy_leases *leases, uint32_t m, uint32_t h)
     holder->member = m;
     holder->connected = true;
     holder->for_good = holder->has_reported = false;
+    holder->rest_lease = 0;
     for (uint32_t i = 0; i < holder->open_count; i++) {
         holder->open[i].is_recalled = false;
     }
@@ -173,9 +174,14 @@ static void tell_lost(struct sy_leases *leases, uint32_t m)
 }
 
 /* The store derives the high-water mark from the leases, so the one that ends there keeps its length. */
+static bool is_below_high_water(const struct sy_leases *leases, const struct sy_open *open)
+{
+    return open->first + open->count < leases->ledger.positions;
+}
+
 static bool may_shorten(const struct sy_leases *leases, const struct sy_open *open)
 {
-    return open->told && !open->is_declined && open->first + open->count < leases->ledger.positions;
+    return open->told && !open->is_declined && is_below_high_water(leases, open);
 }
 
 /* Asks a slow learner for what it has not begun of the passes that are handed out, for the others to finish. */
@@ -191,6 +197,18 @@ static void recall(struct sy_leases *leases, struct sy_holder *holder)
             queue_keep(leases, holder->member, open->lease, count);
         }
         kept -= DL_MIN(kept, open->count - DL_MIN(taken, open->count));
+    }
+}
+
+/* A learner that rests makes no offer, since its loader may have taken the positions already. If it trains again after
+ * all, it may repeat some of them. */
+static void take_rest(struct sy_leases *leases, struct sy_holder *holder)
+{
+    for (struct sy_open *open = holder->open; open < holder->open + holder->open_count; open++) {
+        uint64_t trained = DL_MAX(sy_open_reached(open, holder->rest_lease, holder->rest_cursor), open->counted);
+        if (trained < open->count && open->told && is_below_high_water(leases, open)) {
+            (void)sy_ledger_shorten(&leases->ledger, open, trained);
+        }
     }
 }
 
@@ -231,7 +249,9 @@ void sy_lease_plan(struct sy_leases *leases)
     bool is_paused = false;
     for (uint32_t h = 0; h < leases->ledger.holders_end; h++) {
         struct sy_holder *holder = &leases->ledger.holders[h];
-        if (holder->used && holder->connected && holder->is_paced) {
+        if (holder->used && holder->connected && holder->rest_lease != 0) {
+            take_rest(leases, holder);
+        } else if (holder->used && holder->connected && holder->is_paced) {
             recall(leases, holder);
             is_paused = is_paused || has_reached(holder, leases->members[holder->member].stop);
         }
@@ -380,6 +400,8 @@ void sy_lease_request(struct sy_leases *leases, uint32_t m, const struct dl_wire
     holder->is_paced = request->least > 0;
     holder->batch = request->batch;
     holder->least = request->least;
+    holder->rest_lease = part_span(leases) == 0 ? request->rest_lease : 0; /* A part cannot change its reader. */
+    holder->rest_cursor = request->rest_cursor;
     leases->ledger.span = DL_MIN(part_span(leases), (uint64_t)UINT32_MAX);
     leases->passes.length = request->pass > 0 ? request->pass : leases->passes.length;
     if (request->offered_lease > 0 && request->kept > 0 && holder->is_paced) {
@@ -421,7 +443,7 @@ void sy_lease_run(struct sy_leases *leases)
     struct sy_ledger *ledger = &leases->ledger;
     for (uint32_t h = 0; h < ledger->holders_end; h++) {
         const struct sy_holder *holder = &ledger->holders[h];
-        if (!holder->used || !holder->connected || !holder->is_paced) {
+        if (!holder->used || !holder->connected || !holder->is_paced || holder->rest_lease != 0) {
             continue;
         }
         struct sy_lease_stop *told = &leases->members[holder->member].stop;
@@ -462,6 +484,7 @@ void sy_lease_durable(struct sy_leases *leases, uint64_t serial)
                             false);
             }
         }
+        sy_ledger_count(&leases->ledger, h, 0, 0); /* Closes the leases of which nothing is left. */
     }
     leases->awaited = serial >= leases->awaited ? 0 : leases->awaited;
     queue_ledger(leases);

@@ -236,6 +236,11 @@ enum dl_verdict sy_ledger_judge(const struct sy_ledger *ledger, uint32_t h, uint
     return lease <= holder->done ? DL_VERDICT_ACCEPTED : DL_VERDICT_LEASE_LOST;
 }
 
+uint64_t sy_open_reached(const struct sy_open *open, uint64_t lease, uint64_t cursor)
+{
+    return open->lease < lease ? open->count : open->lease == lease ? DL_MIN(cursor, open->count) : 0;
+}
+
 void sy_ledger_count(struct sy_ledger *ledger, uint32_t h, uint64_t lease, uint64_t cursor)
 {
     if (h == SY_NO_HOLDER) {
@@ -245,7 +250,7 @@ void sy_ledger_count(struct sy_ledger *ledger, uint32_t h, uint64_t lease, uint6
     uint32_t kept = 0;
     for (uint32_t i = 0; i < holder->open_count; i++) {
         struct sy_open *open = &holder->open[i];
-        uint64_t upto = open->lease < lease ? open->count : open->lease == lease ? DL_MIN(cursor, open->count) : 0;
+        uint64_t upto = sy_open_reached(open, lease, cursor);
         if (open->told && open->state == SY_LEASE_HELD && upto > open->counted) {
             ledger->counted += upto - open->counted;
             open->counted = upto;
@@ -289,7 +294,7 @@ static void enqueue(struct sy_ledger *ledger, struct sy_range range)
 
 bool sy_ledger_shorten(struct sy_ledger *ledger, struct sy_open *open, uint64_t count)
 {
-    assert(open->counted < count && count < open->count && open->first + open->count < ledger->positions);
+    assert(open->counted <= count && count < open->count && open->first + open->count < ledger->positions);
     if (ledger->queue_count >= ledger->queue_max / 2) {
         return false;
     }
@@ -465,7 +470,7 @@ static const char *check_holder(const struct sy_ledger *ledger, const struct sy_
 {
     for (uint32_t i = 0; i < holder->open_count; i++) {
         const struct sy_open *open = &holder->open[i];
-        if (open->counted > open->count || open->count == 0 || (i > 0 && open->lease <= holder->open[i - 1].lease)) {
+        if (open->counted > open->count || open->granted == 0 || (i > 0 && open->lease <= holder->open[i - 1].lease)) {
             return "a lease counts more than it has, or leases do not ascend";
         }
         if (open->first + open->count > ledger->positions || open->lease >= ledger->next_lease) {

@@ -95,10 +95,11 @@ struct sy_holder {         /* An incarnation that has leases, or had some and ma
     /* The core's: */
     bool connected, for_good;
     int64_t gone_ns;
-    uint32_t member;             /* Its slot, or SY_NO_MEMBER. */
-    bool is_paced, has_reported; /* It reports its progress and can do with short leases (passes.h). */
-    uint64_t loose_tokens;       /* Trained on a position that it has not finished, as with a block of a stream. */
-    uint32_t batch, least;       /* As in its last LEASE_REQUEST. */
+    uint32_t member;                  /* Its slot, or SY_NO_MEMBER. */
+    bool is_paced, has_reported;      /* It reports its progress and can do with short leases (passes.h). */
+    uint64_t loose_tokens;            /* Trained on a position that it has not finished, as with a block of a stream. */
+    uint32_t batch, least;            /* As in its last LEASE_REQUEST, */
+    uint64_t rest_lease, rest_cursor; /* and so are these. */
 };
 
 struct sy_ledger {
@@ -141,12 +142,14 @@ const struct sy_open *sy_ledger_grant_part(struct sy_ledger *ledger, uint32_t ho
 /* Whether `holder` (SY_NO_HOLDER: nobody) may count up to (lease, cursor): ACCEPTED, LEASE_LOST, or MALFORMED when the
  * cursor lies beyond the lease. Lease 0 asks for nothing. */
 enum dl_verdict sy_ledger_judge(const struct sy_ledger *ledger, uint32_t holder, uint64_t lease, uint64_t cursor);
+/* The positions of an open lease that lie before its holder's cursor. */
+uint64_t sy_open_reached(const struct sy_open *open, uint64_t lease, uint64_t cursor);
 /* Counts all of the holder's leases below `lease`, and the first `cursor` positions of it; what is counted already
  * stays. Judged before. */
 void sy_ledger_count(struct sy_ledger *ledger, uint32_t holder, uint64_t lease, uint64_t cursor);
 
 /* Moves all but the first `count` positions of a holder's open lease to the queue. The lease must not be the one at
- * the high-water mark, which the store derives from the leases. False: the queue has no room to spare. */
+ * the high-water mark, which the store derives from the leases. `count` may be 0. False: the queue has no room to spare. */
 bool sy_ledger_shorten(struct sy_ledger *ledger, struct sy_open *open, uint64_t count);
 
 /* What the holder has that is not counted goes to the queue; the holder is nobody any more. False: the

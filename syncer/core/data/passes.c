@@ -158,11 +158,6 @@ int64_t sy_passes_recall_ns(const struct sy_passes *passes, const struct sy_hold
 
 /* --- progress --- */
 
-static uint64_t progress_in(const struct sy_open *open, uint64_t lease, uint64_t cursor)
-{
-    return open->lease < lease ? open->count : open->lease == lease ? DL_MIN(cursor, open->count) : 0;
-}
-
 void sy_passes_progress(struct sy_passes *passes, struct sy_holder *holder, const struct dl_wire_meta *meta,
                         uint64_t tokens)
 {
@@ -170,8 +165,8 @@ void sy_passes_progress(struct sy_passes *passes, struct sy_holder *holder, cons
     bool is_sample = holder->has_reported;
     for (struct sy_open *open = holder->open; open < holder->open + holder->open_count; open++) {
         uint64_t before = DL_MAX(open->trained, open->counted);
-        open->trained = DL_MAX(before, progress_in(open, meta->lease, meta->cursor));
-        open->taken = DL_MAX(open->trained, progress_in(open, meta->taken_lease, meta->taken_cursor));
+        open->trained = DL_MAX(before, sy_open_reached(open, meta->lease, meta->cursor));
+        open->taken = DL_MAX(open->trained, sy_open_reached(open, meta->taken_lease, meta->taken_cursor));
         positions += open->trained - before;
         is_sample = is_sample && before == open->reported; /* A push may have told of some of these steps first. */
         open->reported = open->trained;

@@ -46,7 +46,7 @@ static bool awaits_answer(const struct wk_data *data)
 static bool wants_more(const struct wk_data *data)
 {
     const struct wk_lease *last = data->held_count == 0 ? NULL : &data->held[data->held_count - 1];
-    return last == NULL || 2 * left(data) <= last->count - last->offered;
+    return !data->rests && (last == NULL || 2 * left(data) <= last->count - last->offered);
 }
 
 static void ask_when_half_used(struct wk_data *data)
@@ -57,6 +57,17 @@ static void ask_when_half_used(struct wk_data *data)
 }
 
 /* --- the trainer's side ------------------------------------------------------------------------------------------ */
+
+static void set_rest(struct wk_data *data, bool rests)
+{
+    data->asks = data->asks || rests != data->rests;
+    data->rests = rests;
+}
+
+void wk_link_rest(struct wk_link *link)
+{
+    set_rest(&link->data, link->data.is_paced);
+}
 
 /* Finalizer of splitmix64: incarnations begin far from one another. */
 static uint64_t unleased_first(uint64_t nonce)
@@ -169,6 +180,7 @@ void wk_link_data(struct wk_link *link, uint64_t count, struct wk_range *range)
     struct wk_data *data = &link->data;
     assert(data->batch > 0 && count > 0);
     uint64_t left_of_lease = 0;
+    set_rest(data, false);
     if (available(data) == 0 || takes_anew(link)) {
         take_unleased(link, count, range);
     } else {
@@ -190,6 +202,7 @@ uint64_t wk_link_trained(struct wk_link *link, uint64_t sequences)
     }
     ahead -= data->trained;
     if (sequences <= ahead) {
+        set_rest(data, data->rests && sequences == 0);
         data->counts = true;
         data->trained += sequences;
     }
@@ -255,6 +268,7 @@ void wk_link_pace_data(struct wk_link *link, uint64_t pass)
 bool wk_link_awaits_data(struct wk_link *link, int64_t now_ns, uint64_t count, int64_t *until_ns)
 {
     struct wk_data *data = &link->data;
+    set_rest(data, false);
     if (!data->is_paced || available(data) > 0 || !can_be_answered(link) || takes_anew(link)) {
         return false;
     }
@@ -311,7 +325,9 @@ bool wk_lease_send(struct wk_link *link, int64_t now_ns, uint32_t shard, struct 
                                                            .batch = data->batch,
                                                            .want = want,
                                                            .least = data->is_paced ? least_lease(link) : 0,
-                                                           .pass = data->pass};
+                                                           .pass = data->pass,
+                                                           .rest_lease = data->rests ? data->lease : 0,
+                                                           .rest_cursor = data->rests ? data->cursor : 0};
     if (offer != NULL) {
         out->as.lease_request.offered_lease = offer->lease;
         out->as.lease_request.kept = (uint32_t)(offer->count - offer->offered);

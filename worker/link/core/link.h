@@ -283,6 +283,8 @@ struct wk_data_view {
 };
 /* The trainer can do with short leases. `pass`: the positions in one pass over its data; 0: unknown. */
 void wk_link_pace_data(struct wk_link *link, uint64_t pass);
+/* The trainer leaves its untrained positions to others, until it takes or trains on data again. */
+void wk_link_rest(struct wk_link *link);
 /* Whether such a trainer should wait for a lease before it takes `count` positions, and until when at most. */
 bool wk_link_awaits_data(struct wk_link *link, int64_t now_ns, uint64_t count, int64_t *until_ns);
 bool wk_link_asks_for_data(const struct wk_link *link); /* A LEASE_REQUEST is due. */

@@ -228,6 +228,7 @@ struct wk_data {
     bool begun;            /* Sequences were taken; the last ones of this lease: */
     uint64_t source;
     bool is_paced; /* See wk_link_pace_data. */
+    bool rests;    /* See wk_link_rest. */
     uint64_t pass;
     uint64_t lacks;                   /* Positions that the trainer waits for, */
     int64_t dry_ns;                   /* since when; 0: it does not. */

@@ -190,7 +190,7 @@ class Learner(BaseLearner, Member):
         state, loader, kind = self._state, self._loader, type(self._loader)
         length = None if loader is None else self._epoch_length(count)
         epochs = self._epochs = Epochs(count, self.info.token_budget, self._progress.tokens, state.epoch, length,
-                                       self.ranks.gather_numbers)
+                                       self.ranks.gather_numbers, state.peer_left)
         if loader is not None:
             methods = {"__iter__": lambda _: epochs.batches(lambda: kind.__iter__(loader))}
             if length is not None:

@@ -107,11 +107,14 @@ class EpochLength:
 
         return shielded
 
-    def plan(self, position: float, should_overstate: bool) -> None:
+    def plan(self, position: float, should_overstate: bool, others_left: float = math.inf) -> None:
         """Plan the rest of an epoch of which the job has trained the share `position`. It is negative if the learner
-        is ahead of the job, and above 1 if it is behind."""
+        is ahead of the job, and above 1 if it is behind. `others_left` is the most that each other learner will still
+        train, as a fraction of its share."""
         margin = min(MARGIN_OF_EPOCH, MARGIN_OF_JOB * self._count) * (should_overstate and self.learners > 1)
         rest = 1 - position * (abs(position) > self.slack or not self.holds) + margin
+        if others_left < 1 - position:
+            rest += (self.learners - 1) * (1 - position - others_left)
         if margin and self._epochs_begun == 1 and self._start > self.slack:
             self._share = max(self._share, self._equal_share)  # A joiner's first pace includes its slow start.
         self.planned, self._planned_share = max(round(rest * self._share), self._shortest), self._share

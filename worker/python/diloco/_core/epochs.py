@@ -40,6 +40,7 @@ class Epochs:
         resumed: The epoch of the learner whose state this one continues, if any.
         length: The batches in an epoch, if the loader has a length.
         gather: A collective that returns a number of each rank.
+        peer_left: `left` of the running learner whose state this one continues.
 
     Attributes:
         loop: The current epoch's training loop.
@@ -48,7 +49,8 @@ class Epochs:
     """
 
     def __init__(self, count: int, budget: int, tokens: float, resumed: int | None, length: EpochLength | None = None,
-                 gather: Callable[[float], list[float]] = lambda number: [number]) -> None:
+                 gather: Callable[[float], list[float]] = lambda number: [number], peer_left: float | None = None
+                 ) -> None:
         self.count, self._budget, self._tokens, self.length = count, budget, tokens, length
         self._steps, self.is_over, self._gather = 0, False, gather
         self._even_tokens, self._step_tokens, self.is_even = tokens, 0, True
@@ -61,7 +63,7 @@ class Epochs:
         self.loop: Loop | None = None
         self._drawing: list[_Iteration] = []  # The open ones that have drawn since the last step, the latest last.
         self._training: list[_Iteration] = []
-        self._begin(should_plan=True)
+        self._begin(should_plan=True, others_left=math.inf if peer_left is None else peer_left)
 
     def step(self, tokens: float, has_ended: bool, own_tokens: int = 0, may_finish: bool = False) -> None:
         """Call on every rank. `may_finish`: a loop that is nearly complete may outlast the job's budget."""
@@ -159,16 +161,16 @@ class Epochs:
             return ("no loop may exceed the len(loader) that was read before learner.epochs, and this learner's share "
                     "is larger: read the length inside the epoch, or count steps and use learner.progress")
         return ("the last loop had the len(loader) batches that were read before it, and the job still needs this "
-                "learner, for the rest of its budget or for items that it holds: count steps and use learner.progress")
+                "learner, for the rest of its budget or for its part of a stream: count steps and use learner.progress")
 
-    def _begin(self, should_plan: bool) -> None:
+    def _begin(self, should_plan: bool, others_left: float = math.inf) -> None:
         for one in self._training:  # The script may keep its iterator for the next epoch.
             one.drawn = 0
         self._train_on([], None)
         self._drawing = []
         if self.length is not None:
             if should_plan:
-                self.length.plan(self.position, self.is_last and (self._is_late or not self.is_even))
+                self.length.plan(self.position, self.is_last and (self._is_late or not self.is_even), others_left)
             self.length.begin(self.position)
 
     def batches(self, iterate: Callable[[], Iterable[Any]]) -> Iterator[Any]:
@@ -209,6 +211,13 @@ class Epochs:
             return math.inf
         is_planned = self._has_read and self.is_even and length.holds
         return length.planned if is_planned and loop.limit == math.inf else loop.limit
+
+    @property
+    def left(self) -> float | None:
+        """What the script's last loop has left, as a fraction of this learner's share; None if it has no set end."""
+        if self.loop is None or self.length is None or self._last_batch == math.inf:
+            return None
+        return max(self._last_batch - self.loop.drawn, 0) / self.length.share
 
     @property
     def has_last_batch(self) -> bool:

@@ -193,8 +193,7 @@ class BaseLearner(BaseMember):
             library.announce("this learner has had its last batch, and waits for the others to train the rest of the "
                              "budget. A loop that counts steps and uses learner.progress never waits")
         self._has_waited, self._waited_at = True, self._steps
-        with self.paused():
-            job = self._watch_job()
+        job = self._watch_job()
         if job is _Job.ENDS:
             self._await_end()
         if job is not _Job.STALLS and self.ended is None:
@@ -209,6 +208,8 @@ class BaseLearner(BaseMember):
 
         def look() -> tuple[int, bytes]:
             nonlocal most, moved
+            self._show_life()
+            self._link.call("rest")
             self._link.call("look", info)
             tokens, now = max(info.tokens_all, self._progress.certain), time.monotonic()
             most, moved = (tokens, now) if tokens > most else (most, moved)

@@ -209,6 +209,7 @@ FUNCTIONS = {
     "diloco_shuffled": [U64, U64, U64, U64, ctypes.POINTER(U64), ERROR],
     "diloco_step": [HANDLE, U64, ctypes.c_float, INFO, ERROR],
     "diloco_look": [HANDLE, INFO, ERROR],
+    "diloco_rest": [HANDLE, ERROR],
     "diloco_will_wait": [HANDLE, ERROR],
     "diloco_configure_watchdog": [HANDLE, ctypes.POINTER(Watchdog), ERROR],
     "diloco_pause": [HANDLE, ctypes.c_double, ERROR],

@@ -48,6 +48,8 @@ class TrainingState(Handover):
         self.adapter = Adapter(masters)
         self.epoch: int | None = None  # The one that Learner.epochs has yielded last.
         self.passes = 1.0  # Over the data, in each of those epochs.
+        self._left: float | None = None  # See Epochs.left.
+        self.peer_left: float | None = None
         self._ranks, self._tensors = ranks, tensors
         order = {id(tensor): i for i, entry in enumerate(tensors) for tensor in (entry.in_model, entry.tensor)}
 
@@ -127,7 +129,7 @@ class TrainingState(Handover):
 
     def _position(self, is_late: bool = False) -> dict[str, Any]:
         return {**self._counters(), "epoch": self.epoch, "ranks": 0 if self._is_resized else self._ranks.size,
-                "passes": self.passes, **self.registry.capture(is_late)}
+                "passes": self.passes, "left": self._left, **self.registry.capture(is_late)}
 
     def _save_position(self, files: Storage, tokens: int) -> None:
         if self._late is None and files.is_due:
@@ -149,6 +151,8 @@ class TrainingState(Handover):
             self.steps, epoch = int(self._rest.get("steps", 0)), self._rest.get("epoch")
             self.epoch = None if epoch is None else int(epoch)
             self.passes = float(self._rest.get("passes", 1.0))
+            if info.recovered_from >= 0 and self._rest.get("left") is not None:
+                self.peer_left = float(self._rest["left"])
             self.registry.restore(self._rest, self._is_under_way)
         except (KeyError, TypeError, ValueError, AttributeError) as error:
             raise Error(f"the training state from a peer or file does not fit this script ({error!r}): give all "
@@ -214,7 +218,7 @@ class TrainingState(Handover):
         if self.schedule is not None and info.token_budget and step_tokens > 0:
             self.schedule.follow(self._pace(progress, info.token_budget / (step_tokens * info.sharing_learners), info))
         if epochs is not None and epochs.length is not None:
-            self.passes = epochs.length.passes
+            self.passes, self._left = epochs.length.passes, epochs.left
             if self.schedule is not None:
                 self.schedule.follow_epoch(epochs.lag, epochs.is_complete)
                 self.epoch = epochs.number + self.schedule.lag
