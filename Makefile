@@ -472,6 +472,7 @@ bench-operator:
 	@tests/deps.sh build test cluster
 	@$(MAKE) -s --no-print-directory -j$$(nproc) programs
 	@/usr/bin/python3 tests/cluster/bench/run_operator.py --build $(BUILD) $(if $(YARDSTICK),--yardstick)
+	@/usr/bin/python3 tests/cluster/bench/run_nodes.py --build $(BUILD)
 
 experiment experiment-long:
 	@tests/deps.sh build demo test vision

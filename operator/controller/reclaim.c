@@ -288,17 +288,30 @@ static bool is_worth_a_look(const struct pass *pass, const struct op_waiter *wai
            (has_victims || waiter->mark_count < OP_WAITER_MARKS / 2);
 }
 
+/* Whether our pods are in the waiter's way anywhere. That spares most waiters a search through all other nodes. */
+static bool is_hindered(const struct pass *pass, const struct op_waiter *waiter)
+{
+    struct op_cost cost;
+    for (uint32_t i = 0; i < pass->occupancy.node_count; i++) {
+        struct op_occupied_node *node = &pass->occupancy.nodes[i];
+        if ((node->tenant_count > 0 || node->has_leavers) && node->name[0] != 0 &&
+            fit(pass, waiter, node, NULL, NULL, &cost) && (cost.pods > 0 || node->has_leavers)) {
+            return true;
+        }
+    }
+    return false;
+}
+
 static void search(const struct pass *pass, struct op_waiter *waiter)
 {
     const struct op_occupied_node *best = NULL;
     struct op_cost least = {}, cost;
-    bool has_tenants = false;
-    for (uint32_t i = 0; i < pass->occupancy.node_count; i++) {
+    uint32_t count = is_hindered(pass, waiter) ? pass->occupancy.node_count : 0;
+    for (uint32_t i = 0; i < count; i++) {
         struct op_occupied_node *node = &pass->occupancy.nodes[i];
         if (node->name[0] == 0 || !fit(pass, waiter, node, NULL, NULL, &cost)) {
             continue;
         }
-        has_tenants = has_tenants || cost.pods > 0 || node->has_leavers;
         if ((best != NULL && !op_cost_is_less(&cost, &least)) || !is_worth_a_look(pass, waiter, node, &cost)) {
             continue;
         }
@@ -309,7 +322,7 @@ static void search(const struct pass *pass, struct op_waiter *waiter)
             least = cost;
         }
     }
-    if (best != NULL && has_tenants) {
+    if (best != NULL) {
         list_pods(pass, waiter, best->name);
     } else {
         waiter->misses++;
