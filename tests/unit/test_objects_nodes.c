@@ -2,6 +2,7 @@
 #include "common/mem.h"
 #include "operator/reconcile/conditions.h"
 #include "operator/reconcile/pod_events.h"
+#include "operator/render/export_pod.h"
 #include "operator/render/node_match.h"
 #include "tests/unit/objects_rig.h"
 
@@ -132,7 +133,28 @@ static void test_security_defaults_give_way(void)
     }
 }
 
-UNIT_MAIN("objects_nodes",
+/* Without a toleration of its own for a dead node's taint, the API server would add one that matches. */
+static void test_the_download_pod_avoids_dead_nodes(void)
+{
+    static const char *const keys[] = {"nvidia.com/gpu", "node.kubernetes.io/unreachable",
+                                       "node.kubernetes.io/not-ready"};
+    DL_AUTO_FREE char *text = NULL;
+    const struct op_download_pod download = {.job = "demo", .name = "reader"};
+    CU_ASSERT_EQUAL_FATAL(op_render_output_reader(&download, "syncer:1", &text, NULL), DL_OK);
+    DL_AUTO_JSON cJSON *pod = cJSON_Parse(text);
+    for (size_t i = 0; i < DL_COUNT_OF(keys); i++) {
+        char json[256];
+        snprintf(json, sizeof json,
+                 "{\"metadata\":{\"labels\":{\"kubernetes.io/os\":\"linux\"}},"
+                 "\"spec\":{\"taints\":[{\"key\":\"%s\",\"effect\":\"%s\"}]}}",
+                 keys[i], i == 0 ? "NoSchedule" : "NoExecute");
+        DL_AUTO_JSON cJSON *node = cJSON_Parse(json);
+        CU_ASSERT_EQUAL(op_node_admits(node, dl_json_member(pod, "spec")), i == 0);
+        CU_ASSERT(i == 0 || strstr(text, keys[i]) != NULL);
+    }
+}
+
+UNIT_MAIN("objects_nodes", {"the download pod avoids dead nodes", test_the_download_pod_avoids_dead_nodes},
           {"a node admits what the scheduler would place", test_a_node_admits_what_the_scheduler_would_place},
           {"the operator displaces only where the scheduler does not",
            test_the_operator_displaces_only_where_the_scheduler_does_not},
