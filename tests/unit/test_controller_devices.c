@@ -53,6 +53,7 @@ static void test_a_pod_that_could_not_run_evicts_nobody(void)
         {8, "'nodeSelector':{'other':'label'},"},
         {8, "'priorityClassName':'" LOW_CLASS "',"},
         {8, "'priorityClassName':'" LOW_CLASS "-1-waits',"},
+        {8, "'priorityClassName':'" LOW_CLASS "-10',"}, /* It may preempt, but has the learners' own priority. */
         {8, "'schedulerName':'volcano',"},
         {8, "'initContainers':[{'resources':{'requests':{'cpu':'97'}}}],"},
     };

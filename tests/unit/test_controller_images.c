@@ -126,6 +126,19 @@ static void test_replacements_keep_the_image_that_has_trained(void)
     }
 }
 
+static void test_the_image_outlasts_the_operator_and_all_learners(void)
+{
+    begin(3, POOL("old", ""), usual);
+    registry.tag = '2';
+    stop_operator();
+    preempt_all();
+    CU_ASSERT_EQUAL(count_running('1'), 0);
+    start_operator();
+    pass(300);
+    CU_ASSERT(count_running('1') == 3 && count_running('2') == 0);
+    end_world();
+}
+
 static void test_a_learner_with_another_image_is_replaced(void)
 {
     struct registry stale = usual;
@@ -260,6 +273,7 @@ static void test_digests_are_read_as_runtimes_report_them(void)
 }
 
 UNIT_MAIN("controller_images",
+          {"the image outlasts the operator and all learners", test_the_image_outlasts_the_operator_and_all_learners},
           {"replacements keep the image that has trained", test_replacements_keep_the_image_that_has_trained},
           {"a learner with another image is replaced", test_a_learner_with_another_image_is_replaced},
           {"a rollout and a resume take the tag anew", test_a_rollout_and_a_resume_take_the_tag_anew},
