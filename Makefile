@@ -249,7 +249,7 @@ $(foreach p,$(PROGRAM_SRC),$(eval $(call program_rule,$(p))))
 AGENT := $(BUILD)/tools/diloco-agent
 AGENT_LINKING := -static-pie
 $(AGENT): worker/agent/agent.c worker/agent/recorder.c worker/agent/recorder.h common/agent.h common/env.h common/exit_codes.h common/open_files.h \
-          $(patsubst %,worker/python/diloco/_core/%.py,artifacts results_plan results_folder working_folder uploader)
+          $(shell grep -o 'worker/python/[^"]*\.py' worker/agent/recorder.c)
 	@mkdir -p $(@D)
 	@echo "  LD   $@"
 	$(Q)$(CC) -std=gnu23 -I. --embed-dir=. -D_GNU_SOURCE $(WARN) -O2 $(HARDEN) $(AGENT_LINKING) -s -o $@ $(filter %.c,$^)
