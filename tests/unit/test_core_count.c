@@ -328,6 +328,21 @@ static bool joins(struct job *job, uint64_t id, uint64_t tokens)
     return sy_core_joins_checkpoint(job->rig->core);
 }
 
+static void test_no_shard_ends_while_the_learners_find_another_one_by_one(void)
+{
+    struct job job = start(2, 2, DL_FEATURE_ADAPTIVE);
+    tell(&job, 0, 0, DL_LEAD_UNCONFIRMED);
+    tell(&job, 1, 0, DL_LEAD_UNCONFIRMED);
+    train(&job, 1010);
+    tell(&job, 1, BUDGET / 2, DL_LEAD_CONFIRMED);
+    train(&job, 10);
+    CU_ASSERT_EQUAL(rig_view(job.rig).phase, SY_TRAINING);
+    tell(&job, 0, 0, DL_LEAD_CONFIRMED); /* It has brought the work. One report alone holds up nothing. */
+    train(&job, 100);
+    CU_ASSERT(rig_view(job.rig).phase == SY_ENDED && rig_view(job.rig).stop_result == DL_STOP_SUCCEEDED);
+    rig_free(job.rig);
+}
+
 static void test_a_shard_joins_no_checkpoint_of_work_that_it_has_missed(void)
 {
     struct job job = start(1, 2, DL_FEATURE_ADAPTIVE);
@@ -344,6 +359,8 @@ static void test_a_shard_joins_no_checkpoint_of_work_that_it_has_missed(void)
 }
 
 UNIT_MAIN("core_count",
+          {"no shard ends while the learners find another one by one",
+           test_no_shard_ends_while_the_learners_find_another_one_by_one},
           {"an undisturbed job counts every token at once", test_an_undisturbed_job_counts_every_token_at_once},
           {"the steps that an update overwrites count if the job chose that",
            test_the_steps_that_an_update_overwrites_count_if_the_job_chose_that},
