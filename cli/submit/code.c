@@ -23,12 +23,11 @@ static enum dl_rc require_shipped(const struct op_listing *listing, const char *
     if (op_listing_has(listing, path)) {
         return DL_OK;
     }
-    return dl_err_set(
-        err, DL_EINVAL,
-        access(path, F_OK) != 0
-            ? "%s does not exist in the working folder"
-            : "%s would not be shipped: see any notice above, and name it by its path within the working folder",
-        path);
+    return dl_err_set(err, DL_EINVAL,
+                      access(path, F_OK) != 0 ? "%s does not exist in the working folder"
+                                              : "%s would not be shipped: name a file within the working folder that "
+                                                "Git does not ignore, by a relative path",
+                      path);
 }
 
 /* The first script in the command must be shipped. Any other argument might only look like a path. An absolute one

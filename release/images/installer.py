@@ -110,17 +110,21 @@ class _Job:
 
     def fetch(self, versions: str) -> bool:
         self._client.patience = artifacts.PATIENCE_SECONDS
-        with contextlib.suppress(OSError):
+        try:
             stored = self._client.list("cache")
             for name in stored.keys() & {f"cache/{self._archive(versions, is_native)}" for is_native in (False, True)}:
                 with archives.fetched(self._client, name, stored[name], HERE) as folder:
                     shutil.rmtree(FOLDER, ignore_errors=True)
                     (folder / "requirements").rename(FOLDER)
                     built = [path.relative_to(folder / "code") for path in archives.files_below(folder / "code")]
-                    if built:
-                        shutil.copytree(folder / "code", Path.cwd(), symlinks=True, dirs_exist_ok=True)
+                    for path in built:  # The working folder is root's, so its attributes cannot be copied.
+                        path.parent.mkdir(parents=True, exist_ok=True)
+                        path.unlink(missing_ok=True)
+                        shutil.copy2(folder / "code" / path, path, follow_symlinks=False)
                 self.offer(versions, built)
                 return True
+        except OSError as error:
+            print(f"diloco: pip runs again, since the stored requirements cannot be used: {error}", file=sys.stderr)
         return False
 
     def offer(self, versions: str, code: list[Path]) -> None:
@@ -144,7 +148,8 @@ def _built_in_place(since_ns: int) -> list[Path]:
 
 
 def _fail(requirements: str, versions: str | None) -> NoReturn:
-    remedy = ". The job keeps the versions of its first learner: to choose others, edit that file and submit it again"
+    remedy = (". The job needs the versions that its first learner has installed: make those available again, or edit "
+              "that file and submit it to choose others")
     sys.exit(f"pip could not install {requirements}; its messages are above{remedy if versions else ''}"
              f"{'' if shutil.which('git') else NO_GIT}")
 

@@ -42,6 +42,15 @@ provenance.note_step(library.Info(pushes_total=1, tokens_all=5))
 print("trains")
 time.sleep(600)
 """
+# An editable project, whose build leaves a module beside the code.
+PROJECT = {"pyproject.toml": '[build-system]\nrequires = []\nbuild-backend = "backend"\nbackend-path = ["."]\n',
+           "backend.py": """
+import os, pathlib, shutil
+def build_editable(folder, *_, **__):
+    pathlib.Path("built").mkdir()
+    pathlib.Path("built/module.py").touch()
+    return os.path.basename(shutil.copy(os.environ["PIP_FIND_LINKS"] + "/extra-1-py3-none-any.whl", folder))
+"""}
 
 
 class Cluster(Job):
@@ -64,8 +73,9 @@ class Cluster(Job):
             check(re.fullmatch(r"diloco-[\d.]+\.dist-info", found[0]), f"pip cannot read the version of {found}")
             for folder in ("code", "work", "tmp"):
                 (pod / folder).mkdir()
+            (pod / "work").chmod(0o2777)  # As a volume has it.
             with tarfile.open(pod / "code/part-0", "w:gz") as code:
-                for file, text in {"train.py": SCRIPT, **({"needs.txt": needs} if needs else {})}.items():
+                for file, text in {"train.py": SCRIPT, **({"needs.txt": needs, **PROJECT} if needs else {})}.items():
                     member = tarfile.TarInfo(file)
                     member.size = len(text)
                     code.addfile(member, io.BytesIO(text.encode()))
@@ -121,6 +131,19 @@ def test_a_replacement_needs_no_index_and_no_compiler(build):
         check(not (job.folder / "out/artifacts/cache").exists(), "the cache was exported")
 
 
+def test_an_editable_project_comes_back_without_a_change_to_the_working_folder(build):
+    """A pod's user does not own that folder, and so may not set its mode or times."""
+    with Cluster(build) as job:
+        job.release(1)
+        with job.training("first", "-e ."):
+            job.await_cache(1, is_requirements=True)
+        shutil.rmtree(job.folder / "index")
+        with job.training("second", "-e .") as log:
+            work = job.folder / "pod/work"
+            check("extra 1" in log and (work / "built/module.py").exists(), log)
+            check(work.stat().st_mode & 0o7777 == 0o2777, f"the folder's mode is now {work.stat().st_mode:o}")
+
+
 def test_a_new_release_reaches_only_a_new_program(build):
     with Cluster(build) as job:
         job.release(1)
@@ -136,7 +159,7 @@ def test_a_new_release_reaches_only_a_new_program(build):
         (job.folder / "index/extra-1-py3-none-any.whl").unlink()
         job.begin("yanked", "extra")
         job.wait_exit("yanked", 180, 1)
-        check("keeps the versions of its first learner" in job.log("yanked"), job.log("yanked"))
+        check("needs the versions that its first learner" in job.log("yanked"), job.log("yanked"))
 
 
 def test_a_learner_that_cannot_ask_first_installs_again(build):
@@ -209,6 +232,7 @@ def test_secrets_stay_out_of_the_command(_):
 
 if __name__ == "__main__":
     main([test_a_replacement_needs_no_index_and_no_compiler, test_a_new_release_reaches_only_a_new_program,
+          test_an_editable_project_comes_back_without_a_change_to_the_working_folder,
           test_a_learner_that_cannot_ask_first_installs_again,
           test_the_cache_grows_heals_and_leaves_after_a_failed_start,
           test_only_the_owners_first_archive_is_kept, test_secrets_stay_out_of_the_command])
