@@ -555,8 +555,29 @@ static void test_the_work_of_a_learner_that_stays_away_counts_as_lost(void)
     rig_free(rig);
 }
 
+static void test_a_learner_that_returns_is_not_said_to_have_stopped_pushing(void)
+{
+    struct rig *rig = start_two();
+    uint32_t again;
+    run_without_pushes(rig, 1);
+    sy_core_on_leave(rig->core, rig->now_ns, 1, SY_LEAVE_LOST);
+    rig_event(rig);
+    for (uint32_t k = 0; k < 10 * rig->spec->sync.fragments; k++) {
+        struct dl_wire_pull pull = rig_open_round(rig, 1);
+        rig_merge_all(rig, 1, &pull);
+    }
+    rig->members[1].step = rig->members[0].step;
+    rig->members[1].tokens = rig->members[0].tokens;
+    CU_ASSERT_EQUAL_FATAL(rig_rejoin(rig, 1, 1, &again), DL_OK);
+    CU_ASSERT_FALSE(is_degraded(rig, "LowMergedShare", "has stopped pushing"));
+    CU_ASSERT(lost_by(rig, again) > 0); /* Its work is overdue all the same. */
+    rig_free(rig);
+}
+
 UNIT_MAIN(
     "core_stall",
+    {"a learner that returns is not said to have stopped pushing",
+     test_a_learner_that_returns_is_not_said_to_have_stopped_pushing},
     {"a shard that was frozen waits for the learners", test_a_shard_that_was_frozen_waits_for_the_learners},
     {"a shard that returns succeeds only with the missed work",
      test_a_shard_that_returns_succeeds_only_with_the_missed_work},

@@ -77,6 +77,14 @@ static bool describe_job(const struct sy_core *core, char *text, size_t size)
     return true;
 }
 
+/* A learner that returns from an outage holds old work too, which it is about to push. */
+static bool withholds(const struct sy_core *core, uint32_t local, uint32_t m)
+{
+    const struct sy_member_work *work = &core->count.members[m];
+    return sy_count_is_overdue(&core->count, local, m) && !sy_answer_has_push(&core->rounds.at[local].answers[m]) &&
+           sy_minus(core->reports.members[m].tokens, work->fragments[local].settled) > 2 * work->offline_tokens;
+}
+
 /* A few fragments, or a learner with a long past, would hardly move the merged share. */
 static bool describe_overdue(const struct sy_core *core, char *text, size_t size)
 {
@@ -86,7 +94,7 @@ static bool describe_overdue(const struct sy_core *core, char *text, size_t size
         bool is_expected = sy_is_training(member) && !plan->is_slow && !plan->is_too_slow;
         uint32_t count = 0;
         for (uint32_t i = 0; is_expected && i < core->shard.fragment_count; i++) {
-            count += sy_count_is_overdue(&core->count, i, m) && !sy_answer_has_push(&core->rounds.at[i].answers[m]);
+            count += withholds(core, i, m);
         }
         if (count > 0) {
             snprintf(text, size,
