@@ -481,7 +481,7 @@ struct dl_wire_lease_request {
      * lease is shortened. Lease 0: it offers nothing. */
     uint64_t offered_lease;
     uint32_t kept;
-    /* The learner has trained up to this cursor, and leaves the rest of all its leases to others. Lease 0: it trains. */
+    /* The learner leaves what its leases have beyond this cursor to others. Lease 0: it trains on. */
     uint64_t rest_lease, rest_cursor;
 };
 

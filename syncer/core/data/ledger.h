@@ -149,7 +149,8 @@ uint64_t sy_open_reached(const struct sy_open *open, uint64_t lease, uint64_t cu
 void sy_ledger_count(struct sy_ledger *ledger, uint32_t holder, uint64_t lease, uint64_t cursor);
 
 /* Moves all but the first `count` positions of a holder's open lease to the queue. The lease must not be the one at
- * the high-water mark, which the store derives from the leases. `count` may be 0. False: the queue has no room to spare. */
+ * the high-water mark, which the store derives from the leases. `count` may be 0.
+ * False: the queue has no room to spare. */
 bool sy_ledger_shorten(struct sy_ledger *ledger, struct sy_open *open, uint64_t count);
 
 /* What the holder has that is not counted goes to the queue; the holder is nobody any more. False: the
