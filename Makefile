@@ -59,7 +59,7 @@
 #   make results           regenerate docs/results.md and the README's results from the result files
 #   make bench-deps        install PyTorch for the comparisons (5.6 GB)
 #   make bench-starts      the start of a first learner and of a replacement, on the test cluster (root; REPEATS=3)
-#   make bench-operator    1,000 jobs and 10,000 pods on a real API server (root; YARDSTICK=1 adds a Go controller)
+#   make bench-operator    1,000 jobs and 10,000 pods, then 3,000 nodes, on a real API server (root; YARDSTICK=1 adds a Go controller)
 #   make experiment        model quality at equal tokens; experiment-long takes hours and can be resumed
 #   make experiment-guard  the effect of malicious learners (ROWS="rate m4")
 #
