@@ -5,8 +5,11 @@ import concurrent.futures
 import functools
 import itertools
 import math
+import os
+import pathlib
 import random
 import threading
+import time
 from unittest import mock
 
 from lib.ensemble import check, main
@@ -239,6 +242,44 @@ def test_a_job_ends_at_the_last_batch_on_either_side_of_its_budget(build):
             check("comes again" not in (log := job.log("learner.0")) and "trains on" not in log, log)
 
 
+def test_the_main_learner_gets_its_promised_batches_as_far_as_time_allows(build):
+    """The budget ends the job after 60 % of the loop, as faster learners would."""
+    def script(late_seconds, ranks):
+        os.environ["DILOCO_JOB_FILE"] = "limited.json"
+        pathlib.Path("limited.json").write_text('{"spec": {"learners": {"afterTrainingSeconds": 100}}}')
+        if ranks > 1:
+            torch.distributed.init_process_group("gloo")
+        loader_lengths.watch()
+        model, loader = torch.nn.Linear(2, 2), DataLoader(range(600), 2, sampler=DistributedSampler(range(600), 1, 0))
+        with diloco.Learner(model, data=loader, data_parallel=1) as learner:
+            for _ in learner.epochs(1):
+                length, count = len(loader), 0
+                for batch in loader:
+                    count += 1
+                    model.weight.data += 1
+                    time.sleep(late_seconds if learner.ended and learner.is_main else 0)
+                    learner.step(len(batch))
+            return length, count, model.weight.tolist()
+
+    for late_seconds, ranks in ((0, 1), (0, 2), (1, 1), (1, 2)):
+        with Job(build, 360, learners=1, **LOSSLESS) as job:
+            length, count, weight = job.train(functools.partial(script, late_seconds, ranks), ranks=ranks)
+            check(length == 300 and (count < 190 if late_seconds else count == 300), f"{late_seconds}: {count}")
+            check(weight == job.export()["weight"].tolist(), "steps after the end were not undone")
+            log = job.log("learner.0")
+            check(("afterTrainingSeconds" in log) == bool(late_seconds) and "trains on" not in log, log)
+
+
+def test_only_the_main_learner_takes_many_steps_after_the_end(_build):
+    for is_main, reads in itertools.product((False, True), ("earlier", "before", "never")):
+        epochs = Epochs(1, 400, 0, None, length := EpochLength(400, 2, 1, reads == "earlier"))
+        if reads == "before":
+            length.read(epochs.loop)
+        for steps, _ in enumerate(epochs.batches(lambda: range(400)), 1):
+            epochs.step(4 * min(steps, 100), steps == 100, int(steps <= 100), may_finish=True, is_main=is_main)
+        check(steps == (200 if is_main and reads == "before" else 100), f"{is_main}, {reads}: {steps} steps")
+
+
 def test_a_learner_waits_once_for_others_that_have_stalled(build):
     """The last batch and the end of the loop are two occasions to wait, with no step between them."""
     def script():
@@ -356,6 +397,8 @@ if __name__ == "__main__":
           test_only_rank_0_may_read_the_loader, test_a_rank_that_draws_no_batches_decides_as_rank_0_does,
           test_a_steady_job_is_exact_although_reports_are_late, test_a_slow_start_does_not_shorten_the_last_length,
           test_a_job_ends_at_the_last_batch_on_either_side_of_its_budget,
+          test_the_main_learner_gets_its_promised_batches_as_far_as_time_allows,
+          test_only_the_main_learner_takes_many_steps_after_the_end,
           test_a_job_that_ends_early_ends_the_loop_at_once, test_a_learner_waits_once_for_others_that_have_stalled,
           test_a_faster_learner_waits_in_its_last_step, test_a_second_loop_in_an_epoch_that_is_over_makes_one_pass,
           test_a_length_that_is_only_displayed_is_not_read, test_a_learner_runs_ahead_or_says_why_an_epoch_comes_again])

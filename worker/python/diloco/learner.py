@@ -2,6 +2,7 @@
 from __future__ import annotations
 
 import math
+import time
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
@@ -10,10 +11,11 @@ import torch
 from . import chance
 from ._core import library, loader_lengths
 from ._core.display import is_displayed
-from ._core.epoch_length import EpochLength
+from ._core.epoch_length import SLACK_STEPS, EpochLength
 from ._core.epochs import STEPS_MIN, Epochs
 from ._core.learner import BaseLearner
 from ._core.notice import Notice
+from ._core.overtime import Overtime
 from ._core.progress import Progress
 from ._core.rate_judge import Source
 from ._data.feed import Feed
@@ -297,13 +299,30 @@ class Learner(BaseLearner, Member):
         self._progress.step(tokens, self.info.tokens_all)
         if self._epochs is not None:
             self._epochs.step(self._progress.tokens, self.ended is not None, tokens,
-                              may_finish=self.has_result and self._data.outlasts_the_job)
+                              may_finish=self.has_result and self._data.outlasts_the_job, is_main=self.is_main_learner)
             self._steps_after_end = -1 - self._epochs.is_finishing  # A loader that reads ahead yields one more batch.
         if self.ended is not None:
             self._data.end()
             self._finish()
             self._notice.end()
+            self._begin_overtime()
         self._copies.resume(is_final=self._has_last_weights)
+
+    def _begin_overtime(self) -> None:
+        if self._epochs is None or not self._epochs.is_finishing:
+            return
+        self._overtime = Overtime(time.monotonic())
+        if self.is_main and self._epochs.steps_left > SLACK_STEPS:
+            library.announce("training is over, and the last loop takes %d more steps to reach its len(loader). They "
+                             "are undone. A loop that counts steps ends with the job", self._epochs.steps_left)
+
+    def _limit_overtime(self, epochs: Epochs) -> None:
+        if epochs.is_finishing and self.ranks.any(not self._overtime.allows(epochs.steps_left, time.monotonic())):
+            if self.is_main:
+                library.announce("the last loop ends %d steps before its len(loader), since they would take too much "
+                                 "of learners.afterTrainingSeconds: raise that if the script saves at its last batch",
+                                 math.ceil(epochs.steps_left))
+            epochs.cut()
 
     def _loss_of_all_ranks(self, loss):
         """The leader's loss; in a pipeline that of the last rank that has one."""
@@ -334,6 +353,7 @@ class Learner(BaseLearner, Member):
         if self._epochs is not None and self._epochs.is_finishing:  # The script has been promised these batches.
             self._data.trained()
             self._epochs.step(self._progress.tokens, has_ended=False)
+            self._limit_overtime(self._epochs)
             if self._state.schedule is not None:
                 self._state.schedule.stepped(self._state.steps)
             self._follow_job()

@@ -170,7 +170,7 @@ class EpochLength:
 
     @property
     def rest_max(self) -> float:
-        """The most batches that a loop gets after the job's end."""
+        """The batches that any learner's loop may get after the job's end."""
         return max(SLACK_OF_JOB * self._count * self._share, SLACK_STEPS * self._step_batches)
 
     @property

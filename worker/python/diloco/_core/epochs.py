@@ -65,8 +65,10 @@ class Epochs:
         self._training: list[_Iteration] = []
         self._begin(should_plan=True, others_left=math.inf if peer_left is None else peer_left)
 
-    def step(self, tokens: float, has_ended: bool, own_tokens: int = 0, may_finish: bool = False) -> None:
-        """Call on every rank. `may_finish`: a loop that is nearly complete may outlast the job's budget."""
+    def step(self, tokens: float, has_ended: bool, own_tokens: int = 0, may_finish: bool = False,
+             is_main: bool = False) -> None:
+        """Call on every rank. `may_finish`: a loop that is nearly complete may outlast the job's budget. In the main
+        learner, whose script may save at its last batch, so may any loop that was promised its length."""
         self._steps += 1
         self._locate(tokens, own_tokens)
         self._find_loop()
@@ -85,7 +87,8 @@ class Epochs:
         if self.is_over and loop is not None:
             rest = self._last_batch - loop.drawn
             is_spent = self._budget - tokens <= max(SLACK_OF_JOB * self._budget, SLACK_STEPS * self._step_tokens)
-            finishes = may_finish and is_spent and length is not None and 0 < rest <= length.rest_max
+            is_owed = length is not None and (rest <= length.rest_max or (is_main and loop.is_promised))
+            finishes = may_finish and is_spent and is_owed and 0 < rest < math.inf
             loop.limit, loop.is_final = self._last_batch if finishes else loop.drawn, has_ended
 
     def _locate(self, tokens: float, own_tokens: int) -> None:
@@ -245,6 +248,16 @@ class Epochs:
     def is_finishing(self) -> bool:
         """Whether the job has ended, and the training loop still gets its last batches."""
         return self.loop is not None and self.loop.is_final and not self.is_complete
+
+    @property
+    def steps_left(self) -> float:
+        """The steps until a finishing loop is complete."""
+        return (self.loop.limit - self.loop.drawn) / self.length.step_batches if self.loop and self.length else 0
+
+    def cut(self) -> None:
+        """End a finishing loop before its last batch."""
+        if self.loop is not None:
+            self.loop.limit = self.loop.drawn
 
     @property
     def is_complete(self) -> bool:

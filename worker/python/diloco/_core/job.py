@@ -21,12 +21,13 @@ def _flatten(section: dict[str, Any], prefix: str) -> Iterator[tuple[str, Any]]:
 
 
 def manifest_settings() -> dict[str, Any]:
-    """Return `training`, `sync` and the replicas of a JSON manifest in DILOCO_JOB_FILE, by path. They may be out of
-    date, so they only stand in until the syncer has told the job's."""
+    """Return `training`, `sync` and two fields of `learners` from the JSON manifest in DILOCO_JOB_FILE, by path. They
+    may be out of date, so they only stand in until the syncer has told the job's."""
     try:
         spec = json.loads(pathlib.Path(os.environ["DILOCO_JOB_FILE"]).read_bytes())["spec"]
         sections = {name: spec.get(name, {}) for name in ("training", "sync")}
-        sections["learners"] = {"replicas": spec.get("learners", {}).get("replicas", 1)}
+        learners = {"replicas": 1, **spec.get("learners", {})}
+        sections["learners"] = {name: learners[name] for name in learners.keys() & {"replicas", "afterTrainingSeconds"}}
         return {"sync.trust": "known", **dict(_flatten(sections, ""))}
     except (KeyError, TypeError, ValueError, AttributeError, OSError):
         return {}
