@@ -198,13 +198,14 @@ static void ask_for_upload(struct op_supervisor *s)
     }
 }
 
-/* A syncer that has exited is not waited for. */
+/* A syncer that has exited is not waited for. If its upload has failed, the others' cannot make a whole checkpoint. */
 static enum dl_final_upload observe_upload(struct op_supervisor *s)
 {
     enum dl_final_upload all = DL_FINAL_UPLOAD_NONE;
     for (uint32_t shard = 0; s->options->join == NULL && shard < s->spec->syncer.shards; shard++) {
         const struct dl_job_status *last = op_poller_view(s->poller, shard, s->now_ns, true);
-        if (last != NULL && op_children_find(s, OP_SYNCER, shard) != NULL) {
+        if (last != NULL &&
+            (op_children_find(s, OP_SYNCER, shard) != NULL || last->final_upload == DL_FINAL_UPLOAD_FAILED)) {
             all = DL_MAX(all, last->final_upload);
         }
     }

@@ -10,6 +10,7 @@ import sys
 from unittest import mock
 
 sys.path.insert(0, str(pathlib.Path(__file__).parent))
+from lib import folder_bucket
 from lib.ensemble import check, main, skip, wait
 from lib.runs import STOPPED, Runs, check_intact, digests, small_job
 
@@ -215,6 +216,18 @@ def test_a_new_run_refuses_the_finished_model_in_its_bucket(build):
         runs.launch("longer", training={"tokenBudget": 2 * 10**9})
         runs.train("longer")
         check(runs.restored_tokens("longer") > 0, "a higher budget did not continue the first run")
+
+
+def test_no_shard_waits_for_one_whose_last_upload_has_failed(build):
+    with Ends(build, shards=2, has_bucket=True) as runs:
+        runs.job["spec"]["sync"]["finishSeconds"] = 600  # Shard 0 would wait for longer than that.
+        broken = folder_bucket.WRAPPER.format(command="copy", action='case "$*" in *shard-1-of-2*) exit 1; esac',
+                                              rclone=shutil.which("rclone"))
+        (runs.folder / "rclone").write_text(broken)
+        (runs.folder / "rclone").chmod(0o755)
+        with mock.patch.dict(os.environ, PATH=f"{runs.folder}:{os.environ['PATH']}"):
+            runs.launch("run", training=BRIEF)
+        runs.await_exit("run", 0, "the last checkpoint was not uploaded")
 
 
 def test_a_run_on_a_full_disk_can_be_exported(build):
