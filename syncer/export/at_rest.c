@@ -32,6 +32,35 @@ static enum dl_rc check_new(const struct sy_known *known, const char *name, stru
                             DL_CHECKPOINTS_REQUESTED_MAX);
 }
 
+static bool has_newest_weights(const struct sy_known *known, const struct sy_known_checkpoint *one,
+                               const struct sy_store_totals *totals)
+{
+    return one->tokens == totals->tokens && one->rounds == totals->rounds_merged &&
+           !sy_retention_is_abandoned(&known->retention, one->id);
+}
+
+/* A command that was killed has left its checkpoint in the first shards only. Returns the id of such a checkpoint if
+ * the job has not trained since, and otherwise 0. */
+static uint64_t find_interrupted(const struct sy_export_options *options, const struct sy_known *known,
+                                 const char *name)
+{
+    struct sy_export_options named = *options;
+    struct sy_export_checkpoint found;
+    struct sy_store *store = NULL;
+    struct sy_store_totals totals;
+    struct dl_err ignored;
+    named.checkpoint = name;
+    if (sy_export_find(&named, false, &found, &ignored) != DL_OK || strcmp(found.name, name) != 0 ||
+        strcmp(sy_export_state(&found, options->dir_count), "partial") != 0 ||
+        open_store(options, 0, &store, &ignored) != DL_OK) {
+        return 0;
+    }
+    sy_store_get_totals(store, &totals);
+    sy_store_close(store);
+    const struct sy_known_checkpoint *one = sy_known_find(known, found.id);
+    return one != NULL && has_newest_weights(known, one, &totals) ? found.id : 0;
+}
+
 /* A checkpoint of the same weights passes on its loss and its verdict. `*id` 0 gets the next one. */
 static enum dl_rc pin(struct sy_store *store, struct sy_known *known, const char *name, uint64_t *id,
                       struct dl_err *err)
@@ -45,8 +74,7 @@ static enum dl_rc pin(struct sy_store *store, struct sy_known *known, const char
     struct sy_store_verdict verdict = {.loss = NAN};
     for (const struct sy_known_checkpoint *one = known->items; one < known->items + known->count; one++) {
         totals.last_checkpoint = DL_MAX(totals.last_checkpoint, one->id);
-        if (one->tokens == totals.tokens && one->rounds == totals.rounds_merged &&
-            !sy_retention_is_abandoned(&known->retention, one->id)) {
+        if (has_newest_weights(known, one, &totals)) {
             verdict = (struct sy_store_verdict){.loss = one->loss, .is_sound = one->is_sound};
         }
     }
@@ -72,7 +100,8 @@ enum dl_rc sy_at_rest_make(const struct sy_export_options *options, const char *
         return dl_err_set(err, DL_ENOMEM, "making a checkpoint: no memory");
     }
     enum dl_rc rc = sy_known_read_folder(options->dirs[0], known, err);
-    rc = rc == DL_OK && !has_id ? check_new(known, name, err) : rc;
+    number = rc == DL_OK && !has_id ? find_interrupted(options, known, name) : number;
+    rc = rc == DL_OK && number == 0 ? check_new(known, name, err) : rc;
     for (uint32_t s = 0; rc == DL_OK && s < options->dir_count; s++) {
         struct sy_store *store = NULL;
         rc = open_store(options, s, &store, err);

@@ -99,8 +99,9 @@ static enum dl_rc open_job(struct job *job, const struct sy_export_options *opti
 
 /* --- checkpoints -------------------------------------------------------------------------------------------------- */
 
-/* Finds or inserts a checkpoint in a list that has the newest first. NULL: the list is full. */
-static struct sy_export_checkpoint *place_of(uint64_t id, struct sy_export_checkpoint *all, uint32_t *count)
+/* Finds or inserts a checkpoint in a list that has the newest first. NULL: it is new, and cannot be inserted. */
+static struct sy_export_checkpoint *place_of(uint64_t id, bool may_insert, struct sy_export_checkpoint *all,
+                                             uint32_t *count)
 {
     uint32_t at = 0;
     while (at < *count && all[at].id > id) {
@@ -109,7 +110,7 @@ static struct sy_export_checkpoint *place_of(uint64_t id, struct sy_export_check
     if (at < *count && all[at].id == id) {
         return &all[at];
     }
-    if (*count == SY_EXPORT_CHECKPOINTS_MAX) {
+    if (!may_insert || *count == SY_EXPORT_CHECKPOINTS_MAX) {
         return NULL;
     }
     memmove(&all[at + 1], &all[at], ((*count)++ - at) * sizeof *all);
@@ -124,7 +125,7 @@ static void add_shard(const struct sy_known *known, uint32_t shard, struct sy_ex
 {
     for (uint32_t i = known->count; i-- > 0;) {
         const struct sy_known_checkpoint *one = &known->items[i];
-        struct sy_export_checkpoint *to = shard == 0 || one->is_local ? place_of(one->id, all, count) : NULL;
+        struct sy_export_checkpoint *to = place_of(one->id, shard == 0 || one->is_local, all, count);
         if (to == NULL) {
             continue;
         }

@@ -104,6 +104,9 @@ class Job:
     def states(self):
         return {row[0]: row[-2] for row in map(str.split, self.tool("--list").splitlines()[1:])}
 
+    def rounds(self, id):
+        return next(row[-5] for row in map(str.split, self.tool("--list").splitlines()[1:]) if row[0] == id)
+
     def counters(self):
         return [query(self.e.folder / "state-0", sql) for sql in (
             "SELECT tokens FROM totals", "SELECT tokens_merged FROM totals", "SELECT count(*) FROM coverage_faults",
@@ -142,6 +145,11 @@ def test_a_job_at_rest_has_a_checkpoint_that_can_be_named(build):
         check(rows()[0][:2] == [named, "finished"] and rows()[0][-3:] == last[-3:], f"{rows()}")
         for name, words in (("finished", "of this name"), ("good", "stands"), ("a b", "A-Z"), ("3.1", "looks like")):
             check(words in run.ask("checkpoint", "run", "--name", name, code=2), f"'{name}' is not refused")
+        subprocess.run([f"{run.diloco}-export", f"--state-dir={run.dir}/state/shard-0", "--shard=0/2", "--name", "cut"],
+                       check=True, timeout=stretched(60))  # What a killed command leaves.
+        check((cut := rows()[0])[-2] == "partial", f"{rows()}")
+        check(run.ask("checkpoint", "run", "--name", "cut").split()[-1] == cut[0] and weights("cut") == finished, cut)
+        run.ask("checkpoint", "run", "--remove", "cut")
         check("no checkpoint" in run.ask("checkpoint", "run", "--remove", "good", code=2), "`good` was removed")
         job["spec"]["training"]["tokenBudget"] *= 2
         (run.folder / "job.json").write_text(json.dumps(job))
@@ -167,13 +175,13 @@ def test_a_rollback_after_a_failover_comes_from_the_bucket(build, shard=0):
         good = [id for id, one in job.listed().items() if one["good"] and one["inBucket"]][-1]
         tokens = job.listed()[good]["tokens"]
         check(uploaded <= tokens <= sound_tokens, f"{good} has {tokens} tokens, not {uploaded} to {sound_tokens}")
-        expected = job.weights("--checkpoint", good)
+        expected, rounds = job.weights("--checkpoint", good), job.rounds(good)
         for one in range(2):  # What a rollback gives without the failover.
             shutil.copytree(job.bucket / good / f"shard-{one}-of-2", e.folder / f"control/state-{one}")
         job.fail_over(shard)
         job.await_checkpoints(3, "inBucket")
         e.wait(lambda: e.status(shard).get("rollBackTo") == good, 60, "the advice")
-        check(job.states()[good] == "bucket", f"{job.states()}")
+        check(job.states()[good] == "bucket" and job.rounds(good) == rounds, f"{job.tool('--list')}, not {rounds}")
         check(job.weights("--checkpoint", "good") == expected and "(100%)" in job.said, job.said)
         job.end()
         for one in range(2):
