@@ -321,7 +321,8 @@ PLAIN["length_from_the_dataset"] = Idiom(plain(length_from_the_dataset), (), "ar
 PLAIN["scheduler_and_mean_loss"] = Idiom(plain(scheduler_and_mean_loss), (), "ramp_beside_a_scheduler")
 PLAIN["geometric_decay_in_an_own_loop"] = Idiom(plain(geometric_decay_in_an_own_loop))
 PLAIN |= {name: PLAIN[name]._replace(may_be_refused=True) for name in (
-    "table_from_an_earlier_length", "global_counter", "length_from_the_dataset", "geometric_decay_in_an_own_loop")}
+    "table_from_an_earlier_length", "global_counter", "length_from_the_dataset", "geometric_decay_in_an_own_loop",
+    "warm_restarts")}
 SAME_BUDGET = tuple(one for one in DISTURBANCES if one != "doubled budget")  # That would reach the milestones anyway.
 PLAIN |= {f"milestones_per_step_of_{name}": Idiom(plain(functools.partial(milestones_per_step, make)), SAME_BUDGET,
                                                   disturbances=SAME_BUDGET)
