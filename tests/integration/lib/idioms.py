@@ -32,6 +32,7 @@ from torch.utils.data import DataLoader, DistributedSampler
 
 EPOCHS, BATCH, ITEMS, STEP_SECONDS = 4, 4, 320, 0.025
 STOP = "stop and resume"
+SAVED_AFTER_STOP = "saved after the stop"  # No warning excuses that.
 DISTURBANCES = ("undisturbed", "doubled budget", "kill", "notice", "late join", "unequal speeds", STOP)
 STEADY, FAULT_AT = DISTURBANCES[:2], 0.35
 DOUBLED_AND_UNEQUAL = "doubled budget, unequal speeds"
@@ -490,7 +491,8 @@ def differences_at_stop(found, expected):
     rates = [f"until the stop, {one}" for one in differences(
         expected._replace(rates=found.rates[:count]), expected, STOP, shift=SHIFT / FAULT_AT)]
     in_loop = {name for name in expected.files if name.startswith(("epoch-", "last-"))}
-    return rates + [f"files {sorted(found.files)} after the stop"] * (found.files != in_loop)
+    missing, saved = sorted(in_loop - found.files), sorted(found.files - in_loop)
+    return rates + [f"until the stop, no {missing}"] * bool(missing) + [f"{saved} {SAVED_AFTER_STOP}"] * bool(saved)
 
 
 def agrees_under(release, build, idiom, disturbance, expected):
@@ -514,7 +516,7 @@ def check_row(build, name, idiom, disturbances=None):
                                   or not re.search(r"learner\.(progress|epochs)", str(refusal)))
             continue
         if stopped and (early := differences_at_stop(stopped[0], under_ddp(build, idiom, is_interrupted=True))):
-            is_excused = disturbance not in idiom.clean and warnings and "files" not in early[-1]
+            is_excused = disturbance not in idiom.clean and warnings and SAVED_AFTER_STOP not in early[-1]
             failures += [f"{name}, {disturbance}: {early}"] * (not is_excused)
         faults = differences(found, expected, disturbance)
         right = [one for one in RELEASES if faults and agrees_under(one, build, idiom, disturbance, expected)]
