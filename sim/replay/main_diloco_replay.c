@@ -183,6 +183,12 @@ static int replay(struct sim_record *record, struct arguments *arguments)
         fprintf(stderr, "diloco replay: no pushes were kept: set syncer.keepPushes, or leave out --verify-only\n");
         return DL_EXIT_USAGE;
     }
+    if (arguments->options.until != UINT64_MAX && result.rounds == 0 && !result.difference.found) {
+        fprintf(stderr,
+                "diloco replay: nothing was compared, since no round up to %" PRIu64 " has merged: raise --until\n",
+                arguments->options.until);
+        return DL_EXIT_USAGE;
+    }
     return result.difference.found ? DL_EXIT_FAILED : DL_EXIT_OK;
 }
 

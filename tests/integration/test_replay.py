@@ -334,6 +334,7 @@ def test_faulty_run_replays_to_the_bit(build):
         until = replay(e, "--until", str(quarter), "--threads", "1")
         expected = rows(e, "select count(*) from commits where round between 1 and ?", 0, quarter)[0][0]
         check(until["replayedRounds"] == expected and until["replayMismatches"] == 0, f"until {quarter}: {until}")
+        check(replay(e, "--until", "0", code=2)["replayedRounds"] == 0, "a replay of nothing has passed")
         check_altered_tapes(e)
         check_altered_value(e)
         size = (e.folder / "state-0" / "tape.db").stat().st_size / made
