@@ -68,7 +68,8 @@ class EpochLength:
         self.is_read = self.is_passing = self._in_schedule = self._is_outdated = False
         self._read_between = 0  # What the script has read since its last training loop.
         if is_fixed and learners > 1 and self._share < whole:
-            announce("len(loader) stays %d, while this learner's loops get about %d batches", whole, self._share)
+            announce("len(loader) stays %d, while this learner's loops get about %d batches. Code for a loop's last "
+                     "batch belongs after the loop", whole, self._share)
 
     def read(self, loop: Loop | None, is_displayed: bool = False) -> int:
         """Return len(loader), given this epoch's training loop."""
@@ -160,7 +161,7 @@ class EpochLength:
         if lasts + min(self._start, 0) <= max(OVERRUN_EPOCHS, OVERRUN_OF_JOB * self._count) and not takes_last:
             return False
         warn_once("a training loop has ended with its epoch after %d batches, although len(loader) was %d before it: "
-                  "count the batches, or give training.tokenBudget one pass per epoch", self._trained, self.planned)
+                  "count the batches, and move any code for the last batch after the loop", self._trained, self.planned)
         return True
 
     @property
