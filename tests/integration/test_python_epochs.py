@@ -280,6 +280,17 @@ def test_only_the_main_learner_takes_many_steps_after_the_end(_build):
         check(steps == (200 if is_main and reads == "before" else 100), f"{is_main}, {reads}: {steps} steps")
 
 
+def test_any_learner_gets_the_margin_of_its_last_length(_build):
+    """It joins in the last epoch, so its length overstates its share."""
+    for count, position in itertools.product((1, 4, 30), (0.1, 0.5)):
+        budget, begin = 400 * count, 400 * (count - 1 + position)
+        epochs = Epochs(count, budget, begin, None, length := EpochLength(400, 2, count, False))
+        told, needed = length.read(epochs.loop), round((budget - begin) / 2)
+        for steps, _ in enumerate(epochs.batches(lambda: range(400)), 1):
+            epochs.step(begin + 2 * min(steps, needed), steps == needed, int(steps <= needed), may_finish=True)
+        check(steps == told > needed, f"{count} epochs, from {position}: {steps} of {told} batches")
+
+
 def test_a_learner_waits_once_for_others_that_have_stalled(build):
     """The last batch and the end of the loop are two occasions to wait, with no step between them."""
     def script():
@@ -399,6 +410,7 @@ if __name__ == "__main__":
           test_a_job_ends_at_the_last_batch_on_either_side_of_its_budget,
           test_the_main_learner_gets_its_promised_batches_as_far_as_time_allows,
           test_only_the_main_learner_takes_many_steps_after_the_end,
+          test_any_learner_gets_the_margin_of_its_last_length,
           test_a_job_that_ends_early_ends_the_loop_at_once, test_a_learner_waits_once_for_others_that_have_stalled,
           test_a_faster_learner_waits_in_its_last_step, test_a_second_loop_in_an_epoch_that_is_over_makes_one_pass,
           test_a_length_that_is_only_displayed_is_not_read, test_a_learner_runs_ahead_or_says_why_an_epoch_comes_again])

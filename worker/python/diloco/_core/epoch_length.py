@@ -171,8 +171,8 @@ class EpochLength:
 
     @property
     def rest_max(self) -> float:
-        """The batches that any learner's loop may get after the job's end."""
-        return max(SLACK_OF_JOB * self._count * self._share, SLACK_STEPS * self._step_batches)
+        """The batches that any learner's loop may get after the job's end. They cover the margin of the last plan."""
+        return max((SLACK_OF_JOB + MARGIN_OF_JOB) * self._count * self._share, SLACK_STEPS * self._step_batches)
 
     @property
     def is_padded(self) -> bool:
