@@ -29,7 +29,6 @@ METHODS = {"decoupled_64": "Decoupled DiLoCo, 64 learners", "decoupled_16": "Dec
            "data_parallel_1": "Data-parallel"}
 SYSTEMS = {"ours": "Decoupled DiLoCo", "ddp": "DDP with restarts", "hsdp": "torchft 0.2.0, HSDP",
            "diloco": "torchft 0.2.0, DiLoCo"}
-SIMULATED = ("ours", "ddp", "hsdp")
 TRACES = ("trickle", "zonal", "regions")
 FAIREST = "regions_40g"  # torchft sends float32 here. With links four times as fast, it fares as it would at 8 bits.
 SCALE_LINK = "#what-to-expect-at-8-b-and-70-b"
@@ -73,21 +72,11 @@ class Figures:
     def __init__(self, path: pathlib.Path) -> None:
         self.stored = json.loads(path.read_text(encoding="utf-8"))
         self.machines: set[str] = set()
-        self.older: set[str] = set()
-        self.releases = releases()
+        self.has_outdated = False
+        self._last_release = releases()[1]
 
     def is_current(self, name: str) -> bool:
-        return bool(self.stored["figures"][name].get("after") == self.releases[1])
-
-    def release(self, name: str) -> str:
-        """Name the release during whose development a figure was measured. The oldest figures do not record it."""
-        after = self.stored["figures"][name].get("after")
-        if self.is_current(name):
-            return "this release"
-        return self.releases[self.releases.index(after) - 1] if after in self.releases else "0.3.0 or earlier"
-
-    def when(self, name: str) -> str:
-        return "for this release" if self.is_current(name) else f"before release {self.release(name)}"
+        return self.has(name) and self.stored["figures"][name].get("after") == self._last_release
 
     def origin(self, name: str) -> str:
         return f"{self(name, 'machine')}, at {self(name, 'commit')}"
@@ -99,8 +88,7 @@ class Figures:
         if not self.has(name):
             sys.exit(f"results: no figure {name} in baseline.json; run its benchmark with make bench-baseline")
         self.machines.add(self.stored["figures"][name]["machine"])
-        if not self.is_current(name):
-            self.older.add(self.release(name))
+        self.has_outdated |= not self.is_current(name)
         return self.stored["figures"][name][key]
 
     def ranged(self, name: str, form: str) -> str:
@@ -109,9 +97,9 @@ class Figures:
     def source(self, benchmarks: str) -> str:
         """Name the command, and the machines of all figures that were read since the last call."""
         machines, self.machines = sorted(self.machines), set()
-        older, self.older = sorted(self.older), set()
+        has_outdated, self.has_outdated = self.has_outdated, False
         return (f'Command: `make bench ONLY="{benchmarks}"`, on {" or ".join(machines)}.'
-                + (f" **This includes figures of earlier releases** ({', '.join(older)})." if older else ""))
+                + " **Some of these figures are not yet measured for this release.**" * has_outdated)
 
 
 def table(head: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
@@ -162,10 +150,7 @@ def preemptions(figure: Figures, simulated: Section) -> Section:
                 for suffix, label in VARIANTS.items() for trace in TRACES)
         return (row for row in rows if any(row[1:]))
 
-    rivals = list(SYSTEMS)[1:]
     is_delayed = all(figure.has(f"preempt_traffic_diloco_regions{suffix}") for suffix in VARIANTS)
-    are_times_older = figure("preempt_speedup_ddp_trickle", "commit") != figure("preempt_kept_trickle", "commit")
-    losses = [f"{figure(f'elastic_loss_{trace}'):.3f} on {trace}" for trace in TRACES]
     lost = [f"{figure(name, 'max'):.1f} steps on {trace}" for trace in TRACES
             if figure.has(name := f"preempt_lost_steps_{trace}_notice")]
     return Section(
@@ -174,7 +159,7 @@ def preemptions(figure: Figures, simulated: Section) -> Section:
         f"model. With this project, {percent(figure(kept('ours', FAIREST)))} of the work that the available machines "
         f"could do reached the model. With torchft's DiLoCo, {percent(figure(kept('diloco', FAIREST)))} did. This "
         "is the fairest of the comparisons below: torchft sends float32 in our test, and the faster links make up for "
-        f"its 8-bit mode, which needs GPUs. It was measured {figure.when(kept('ours', FAIREST))}.",
+        "its 8-bit mode, which needs GPUs.",
         "Percent of the available work that reaches the model",
         [(f"{place}: {label}", 100 * figure(kept(system, trace)), system == "ours")
          for trace, place in (("trickle", "One zone"), (FAIREST, "Three regions, 40 Gbit/s"))
@@ -190,25 +175,12 @@ def preemptions(figure: Figures, simulated: Section) -> Section:
          + ("." if is_delayed else ", except for the other systems in the rows with notice or 40 Gbit/s."),
          f"A new learner of ours takes at least {figure('preempt_join_seconds'):.0f} s to join, about as long as in "
          f"the [scale model]({SCALE_LINK})."
-         + (" The second table is from earlier runs without that minimum, which favors this project."
-            if are_times_older else ""),
-         table(["Kept work", *SYSTEMS.values()], by_case(kept, list(SYSTEMS))),
-         table(["Time to the same validation loss, relative to ours", *(SYSTEMS[rival] for rival in rivals)],
-               by_case(lambda rival, case: f"preempt_speedup_{rival}_{case}", rivals)),
-         "**Kept work is the safer guide.** The times in the second table also depend on each system's optimizer. They "
-         "come from one task whose loss flattens at a constant learning rate, so a slightly lower loss counts as a "
-         f"large speedup. Relative to a run without preemptions, our final loss is {', '.join(losses)}."
          + (f" With notice, our worst run lost {', '.join(lost)}." if lost else ""),
+         table(["Kept work", *SYSTEMS.values()], by_case(kept, list(SYSTEMS))),
          f"Between the regions we move {spread('preempt_traffic_ours_regions')} TB an hour, and torchft's DiLoCo "
          f"{spread('preempt_traffic_diloco_regions')}, scaled to 8 B parameters. That includes joins and all headers. "
          "torchft's 8-bit mode would send a quarter of torchft's figure. "
          "Our learners connect directly, without a [relay](network-reference.md#the-relay).",
-         "The next table has the kept work as `diloco sim` predicts it, for our six machines and for all machines of "
-         "the original traces. The simulator is optimistic: for example, it leaves out the time in `learner.step` and "
-         "the first transfer of the weights.",
-         table(["Simulated: six machines / full size", *(SYSTEMS[system] for system in SIMULATED)], (
-             [trace, *(" / ".join(f"{figure(f'preempt_simulated_{system}_{trace}_{size}'):.2f}"
-                                  for size in ("same", "full")) for system in SIMULATED)] for trace in TRACES)),
          figure.source("elastic"),
          "### At scale, and other failures", simulated.headline.partition("** ")[2],
          image(simulated, "results"), *simulated.blocks])
@@ -281,8 +253,7 @@ def traffic(figure: Figures) -> list[str]:
                   [["1,000", cell("traffic_7b_short")], ["10,000", cell("traffic_7b_long")]]),
             "A short run saves less, because the warm-up, in which learners merge more often, is a larger part of it. "
             "The simulated syncers take no time; slower ones merge less often. Faster links or a smaller model allow "
-            "more merges in the warm-up, and so save less: a real job with 68 k parameters saves 16 over 2,400 steps "
-            "on idle cores. "
+            "more merges in the warm-up, and so save less. "
             "[`diloco check`](capacity-planning.md#traffic-of-a-whole-run) predicts the traffic of your job. "
             + figure.source("traffic")]
 
@@ -343,8 +314,8 @@ def cost(figure: Figures) -> list[str]:
             ["The syncer's CPU time per stored result, with 4,000 small files (mean of three runs)",
              f"{figure('results_growth'):.0f} µs, {figure('results_growth', 'ratio'):.2f} of that with 400"],
             ["Merged share of 1,000 learners of 24 k parameters", percent(figure("cost_merged_1000"), 1)]]),
-        "The first two rows are means of three seeds with the 68 k-parameter model. Repeats of the first row range "
-        "from 0.998 to 1.006. The slow disk costs loss because it prevents the warm-up's frequent merges. "
+        "The first two rows are means of three seeds with the 68 k-parameter model. The slow disk costs loss "
+        "because it prevents the warm-up's frequent merges. "
         "The other rows are from learners that sleep instead of computing, and from one run unless stated. "
         + figure.source("cost")]
 
@@ -397,7 +368,7 @@ def scale(figure: Figures) -> list[str]:
 
     measured = (figure("push_cpu_tls") + figure("broadcast_cpu_tls")) / 2
     figure.machines.clear()
-    figure.older.clear()
+    figure.has_outdated = False
     return ["## What to expect at 8 B and 70 B",
             "**These figures come from a scale model, and no GPU ran.** The scale model runs the real syncers and the "
             "real learner library with far fewer parameters. It slows each transfer and each write to disk by the "
@@ -527,42 +498,27 @@ def autoscaling(figure: Figures) -> list[str]:
             figure.source("autoscale")]
 
 
-def frameworks(figure: Figures) -> list[str]:
-    pages = {"torchtitan": "torchtitan", "torchtitan_moe": "torchtitan with 8 experts", "nanochat": "nanochat",
-             "deepspeed": "DeepSpeed", "nnx": "Flax NNX"}
-    return ["## How the recipes train",
-            "Two learners train a tiny model for one epoch of 600 steps, each with half of the batch. One learner "
-            "joins late, one is killed, and the job is stopped and resumed. While only one learner runs, it keeps its "
-            "half of the batch size, and so takes more steps. The rows for DeepSpeed and for 8 experts are means of "
-            "three seeds, and the others are from one run.",
-            table(["Framework", "Loss, relative to training without DiLoCo", "Documents trained once"],
-                  ([title, f"{figure(f'loss_{name}', 'ratio'):.3f}",
-                    percent(figure(f"items_once_{name}"), 1)] for name, title in pages.items())),
-            figure.source("frameworks")]
-
-
 def goals(figure: Figures) -> list[str]:
     def row(name: str, bound: Bound) -> list[object]:
-        if not figure.has(name):
-            return [f"`{name}`", bound.meaning, "", bound, "never"]
+        if not figure.is_current(name):
+            return [f"`{name}`", bound.meaning, "", bound, ""]
         ratio = figure(name, "ratio")
         return [f"`{name}`", bound.meaning, f"{ratio:.4g}" if bound.holds(ratio) else f"**{ratio:.4g}**", bound,
-                f"{figure.release(name)}, {figure(name, 'commit')}"]
+                figure(name, "commit")]
 
     stored = figure.stored["figures"]
-    current = [name for name in GOALS if figure.has(name) and figure.is_current(name)]
+    current = [name for name in GOALS if figure.is_current(name)]
     passed = [name for name in current if judge(name, stored[name])[0]]
     return ["# Benchmark goals", GENERATED,
             f"A release must pass these {len(GOALS)} goals. By the stored figures, this release passes {len(passed)}, "
             f"fails {len(current) - len(passed)}, and has not measured {len(GOALS) - len(current)}. "
-            "A figure in bold is beyond its bound."
+            "A figure in bold is beyond its bound, and an empty one is not measured."
             + "".join(f" `{name}` is {judge(name, stored[name])[1]}." for name in passed
                       if not GOALS[name].holds(stored[name]["ratio"])),
-            table(["Name", "Meaning", "Figure", "Goal", "Measured for"], (row(*goal) for goal in GOALS.items())),
+            table(["Name", "Meaning", "Figure", "Goal", "Commit"], (row(*goal) for goal in GOALS.items())),
             "## Measurements",
-            "Nothing fails on these, and each holds only for the release at which it was measured. Paths that no "
-            "default job takes are not timed: `sgd`, float32 pushes and RDA.",
-            table(["Name", "Meaning", "Figure", "Aim", "Measured for"], (row(*one) for one in MEASUREMENTS.items()))]
+            "Nothing fails on these. Paths that no default job takes are not timed: `sgd`, float32 pushes and RDA.",
+            table(["Name", "Meaning", "Figure", "Aim", "Commit"], (row(*one) for one in MEASUREMENTS.items()))]
 
 
 def plot(section: Section) -> str:
@@ -621,13 +577,12 @@ def generate(root: pathlib.Path) -> dict[str, str]:
             "All models here are small and run on CPUs, or are simulated. The [glossary](architecture.md#glossary) "
             "explains the terms. A *traffic saving* compares a job with data-parallel training that runs a bf16 ring "
             "all-reduce at every step: a saving of 20 means a twentieth of the bytes, with each byte counted once. The "
-            "[benchmarks](../tests/bench/README.md) have more figures. Their [list](../tests/bench/goals.md) gives "
-            "the release at which each was measured, and the goals that a release must pass."]
+            "[benchmarks](../tests/bench/README.md) have more figures. Their [list](../tests/bench/goals.md) has "
+            "the goals that a release must pass."]
     for section in sections:
         page += [f"## {section.title}", section.headline.partition("** ")[2],
                  *([image(section, "results")] if section.bars else []), *section.blocks]
-    page += [*scale(figure), *bill(figure), *traffic(figure), *syncer(figure), *regions(figure), *autoscaling(figure),
-             *frameworks(figure)]
+    page += [*scale(figure), *bill(figure), *traffic(figure), *syncer(figure), *regions(figure), *autoscaling(figure)]
     bullets = [wrapped(f"- {text}", "  ") for text in readme_results(figure, root / "tests/experiment/results.json")]
     block = "\n".join(["", *bullets, "", ""])
     readme, count = README_BLOCK.subn(lambda _: block, (root / "README.md").read_text(encoding="utf-8"))

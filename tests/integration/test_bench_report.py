@@ -291,9 +291,14 @@ def test_a_figure_that_differs_from_the_results_is_found(build):
             check(done.returncode == 1 and page.name in done.stderr and page.read_text() != right, done.stderr)
             check(results().returncode == 0 and page.read_text() == right, f"{page.name} was not restored")
         path = tree / "tests/bench/baseline.json"
+        last_release = re.findall(r"^## (\S+)", (ROOT / "CHANGELOG.md").read_text(), re.M)[1]
         path.write_text(re.sub(r'"after": "[^"]*"', '"after": "0.0.1"', path.read_text()))
         check(results().returncode == 0 and "this release passes 0," in (tree / "tests/bench/goals.md").read_text(),
               "a figure of an earlier release meets a goal")
+        check("not yet measured" in (tree / "docs/results.md").read_text(), "earlier figures pass for current ones")
+        path.write_text(re.sub(r'"after": "[^"]*"', f'"after": "{last_release}"', path.read_text()))
+        goals = (tree / "tests/bench/goals.md").read_text()
+        check(results().returncode == 0 and (tree / "tests/bench/goals.md").read_text() != goals, "no goal is measured")
 
 
 if __name__ == "__main__":
