@@ -176,6 +176,22 @@ static void test_backoff_grows_with_jitter_and_is_reset(void)
     end();
 }
 
+/* The rig's syncer has a timeout of 5 s. */
+static void test_a_learner_is_back_while_a_returning_shard_waits_for_it(void)
+{
+    begin(1);
+    join(1);
+    for (int i = 0; i < 40; i++) {
+        wk_link_on_disconnected(link_, now, 0, "refused");
+        int64_t latest = now + 3750 * MS;
+        while (next_act(0) != WK_ACT_CONNECT && now <= latest) {
+            now += 10 * MS;
+        }
+        CU_ASSERT_FATAL(now <= latest);
+    }
+    end();
+}
+
 /* A syncer goes on sending after a message that ends the connection, and that fails before the link can close it. */
 static void test_the_first_reason_for_a_disconnect_is_reported(void)
 {
@@ -209,7 +225,7 @@ static void test_hours_without_a_syncer_never_end_the_learner(void)
     begin(1);
     join(1);
     wk_link_on_disconnected(link_, now, 0, "gone");
-    for (int i = 0; i < 5000; i++) {
+    for (int i = 0; i < 10000; i++) {
         now = DL_MAX(now + 1, wk_link_deadline(link_));
         if (next_act(0) == WK_ACT_CONNECT) {
             wk_link_on_disconnected(link_, now, 0, "connection refused");
@@ -217,7 +233,7 @@ static void test_hours_without_a_syncer_never_end_the_learner(void)
         CU_ASSERT_EQUAL_FATAL(train(), WK_STEP_GO);
     }
     CU_ASSERT(now > 1000 * SECOND + 6 * 3600 * SECOND);
-    CU_ASSERT_EQUAL(state_of(0).steps, 5000);
+    CU_ASSERT_EQUAL(state_of(0).steps, 10000);
     int level, notes = 0;
     char text[DL_ERR_TEXT_MAX];
     while (wk_link_next_note(link_, &level, text)) {
@@ -604,6 +620,8 @@ UNIT_MAIN("link", {"the count is that of the lowest shard", test_the_count_is_th
           {"wrong shard", test_wrong_shard_or_count_is_final}, {"any id", test_any_id_asks_shard_0_first},
           {"refusals", test_temporary_refusal_is_retried_final_ones_are_not},
           {"backoff", test_backoff_grows_with_jitter_and_is_reset},
+          {"a learner is back while a returning shard waits for it",
+           test_a_learner_is_back_while_a_returning_shard_waits_for_it},
           {"the first reason", test_the_first_reason_for_a_disconnect_is_reported},
           {"hours alone", test_hours_without_a_syncer_never_end_the_learner}, {"nobody is there", test_nobody_is_there},
           {"away at the end", test_a_learner_that_was_away_at_the_end_ends},

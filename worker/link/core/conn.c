@@ -113,10 +113,12 @@ void wk_conn_end(struct wk_link *link, int64_t now_ns, uint32_t shard)
     move(link, shard, WK_CONN_OVER);
 }
 
-static int64_t backoff_ns(struct wk_link *link, uint32_t attempts)
+/* A shard that returns waits for its learners' work for three quarters of its timeout, so no pause is that long. */
+static int64_t backoff_ns(struct wk_link *link, const struct wk_conn *conn)
 {
-    uint32_t doublings = DL_MIN(attempts, 16u);
-    uint64_t pause_ms = DL_MIN((uint64_t)WK_BACKOFF_MIN_MS << doublings, (uint64_t)WK_BACKOFF_MAX_MS);
+    uint32_t doublings = DL_MIN(conn->attempts, 16u);
+    uint64_t most_ms = DL_MIN(2 * (uint64_t)conn->timeout_ms / 3 + 1, (uint64_t)WK_BACKOFF_MAX_MS);
+    uint64_t pause_ms = DL_MIN((uint64_t)WK_BACKOFF_MIN_MS << doublings, most_ms);
     return (int64_t)(pause_ms / 2 + dl_rng_below(&link->contact.rng, pause_ms / 2 + 1)) * WK_NS_PER_MS;
 }
 
@@ -126,7 +128,7 @@ void wk_conn_retry(struct wk_link *link, int64_t now_ns, uint32_t shard, const c
     bool was_ready = conn->state == WK_CONN_READY;
     conn->meta_due = conn->close_wanted = false;
     snprintf(link->contact.trouble, sizeof link->contact.trouble, "shard %u: %s", shard, why);
-    int64_t pause_ns = backoff_ns(link, conn->attempts);
+    int64_t pause_ns = backoff_ns(link, conn);
     if (was_ready) {
         conn->lost_ns = now_ns;
         link->contact.reconnects++;
