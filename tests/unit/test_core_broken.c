@@ -456,6 +456,38 @@ static void test_nobody_is_blamed_for_a_model_that_was_ruined_before(void)
 }
 
 /* Blame dates the damage earlier, so the checkpoint that was good until then may be none. */
+/* The heavy learner is the last to meet a returning shard's old weights. */
+static void jumps_briefly(struct step *step, uint32_t learner, int time)
+{
+    step->loss = learner == 0 && time >= 0 && time < INTERVAL ? 5 : 2;
+}
+
+static void tell_of_other_shard(struct job *job, enum dl_lead_state state)
+{
+    const struct dl_wire_heartbeat heartbeat = {.lead = {.state = (uint8_t)state}};
+    job->rig->spec->syncer.shards = 2; /* Only for these reports: the rig's shard has all fragments. */
+    for (uint32_t id = 0; id < job->count; id++) {
+        sy_core_on_heartbeat(job->rig->core, job->rig->now_ns, job->member[id], &heartbeat);
+        rig_event(job->rig);
+    }
+    job->rig->spec->syncer.shards = 1;
+}
+
+static void test_a_jump_after_an_outage_does_not_hold_back_good_checkpoints(void)
+{
+    for (int was_away = 0; was_away < 2; was_away++) {
+        struct job job = start(2, 8);
+        train(&job, jumps_briefly, ONSET - 4 * INTERVAL);
+        tell_of_other_shard(&job, was_away ? DL_LEAD_UNCONFIRMED : DL_LEAD_CONFIRMED);
+        train(&job, jumps_briefly, ONSET - INTERVAL);
+        tell_of_other_shard(&job, DL_LEAD_CONFIRMED);
+        train(&job, jumps_briefly, ONSET + 20 * INTERVAL);
+        CU_ASSERT_EQUAL(rig_view(job.rig).good_tokens > (uint64_t)(ONSET + 10 * INTERVAL) * 9 * RIG_STEP_TOKENS,
+                        was_away);
+        rig_free(job.rig);
+    }
+}
+
 static void test_the_blame_names_no_checkpoint_that_was_judged_before_it(void)
 {
     struct job job = start(2, 8);
@@ -540,6 +572,8 @@ UNIT_MAIN("core_broken",
           {"a job that succeeds in doubt names the suspect", test_a_job_that_succeeds_in_doubt_names_the_suspect},
           {"nobody is blamed for a model that was ruined before",
            test_nobody_is_blamed_for_a_model_that_was_ruined_before},
+          {"a jump after an outage does not hold back good checkpoints",
+           test_a_jump_after_an_outage_does_not_hold_back_good_checkpoints},
           {"the blame names no checkpoint that was judged before it",
            test_the_blame_names_no_checkpoint_that_was_judged_before_it},
           {"the blame does not wait for the list of checkpoints",

@@ -6,6 +6,7 @@
 
 #include "common/mem.h"
 #include "common/merged_share.h"
+#include "syncer/core/rounds/outage.h"
 #include "syncer/core/trust/influence.h"
 
 #define NAMED_MAX 4 /* More ids would not fit the warning. */
@@ -59,6 +60,9 @@ static void log_changes(struct sy_core *core, bool had_limits, bool had_blame)
 void sy_blame_run(struct sy_core *core)
 {
     struct sy_cross_check *check = &core->guard.cross_check;
+    if (core->others.is_awaited || sy_outage_lead(core).state == DL_LEAD_UNCONFIRMED) {
+        sy_cross_check_on_outage(check);
+    }
     if (++core->unheard_merges < core->shard.fragment_count || core->shard.finishing) {
         return;
     }

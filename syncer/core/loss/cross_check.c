@@ -118,6 +118,11 @@ void sy_cross_check_on_surge(struct sy_cross_check *check, uint32_t learner)
     }
 }
 
+void sy_cross_check_on_outage(struct sy_cross_check *check)
+{
+    check->planned_syncs = PLANNED_SYNCS;
+}
+
 static double reference_of(const struct sy_cross_check *check, const struct sy_learner_loss *who)
 {
     return (double)(check->has_heavy_suspects ? who->before : who->best);

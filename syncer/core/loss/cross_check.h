@@ -72,6 +72,8 @@ void sy_cross_check_on_loss(struct sy_cross_check *check, uint32_t learner,
                             double loss); /* The loss of a step; finite. */
 /* The learner's own steps explain why its loss may rise now, as when its learning rate has risen. */
 void sy_cross_check_on_surge(struct sy_cross_check *check, uint32_t learner);
+/* A shard is away. Its fragments will go back to older weights, so the losses may soon jump, and not all at once. */
+void sy_cross_check_on_outage(struct sy_cross_check *check);
 /* `shares[id]` is a learner's share of the weight in recent merges, or negative if it does not train. */
 void sy_cross_check_on_sync(struct sy_cross_check *check, const double shares[DL_SPEC_LEARNERS_MAX], uint64_t tokens);
 /* Training is over, so a shorter rise of the others' losses is enough for doubt, which blames its suspects at once. */
