@@ -25,8 +25,8 @@ static enum dl_rc require_shipped(const struct op_listing *listing, const char *
     }
     return dl_err_set(err, DL_EINVAL,
                       access(path, F_OK) != 0 ? "%s does not exist in the working folder"
-                                              : "%s would not be shipped: name a file within the working folder that "
-                                                "Git does not ignore, by a relative path",
+                                              : "%s would not be shipped: see any notice above, and name a file that "
+                                                "Git does not ignore, by its relative path within the working folder",
                       path);
 }
 
