@@ -455,7 +455,6 @@ static void test_nobody_is_blamed_for_a_model_that_was_ruined_before(void)
     }
 }
 
-/* Blame dates the damage earlier, so the checkpoint that was good until then may be none. */
 /* The heavy learner is the last to meet a returning shard's old weights. */
 static void jumps_briefly(struct step *step, uint32_t learner, int time)
 {
@@ -488,6 +487,7 @@ static void test_a_jump_after_an_outage_does_not_hold_back_good_checkpoints(void
     }
 }
 
+/* Blame dates the damage earlier, so the checkpoint that was good until then may be none. */
 static void test_the_blame_names_no_checkpoint_that_was_judged_before_it(void)
 {
     struct job job = start(2, 8);
