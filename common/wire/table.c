@@ -236,6 +236,7 @@ static const struct dl_wire_field heartbeat_options[] = {
     U8(heartbeat, asks_peers, 0, 1),
     TEXT(heartbeat, warning),
     LEAD(heartbeat),
+    COUNTER(heartbeat, lead.lag),
 };
 
 static const struct dl_wire_field goodbye_fields[] = {

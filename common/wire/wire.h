@@ -197,7 +197,13 @@ enum dl_lead_state { DL_LEAD_UNKNOWN = 0, DL_LEAD_CONFIRMED = 1, DL_LEAD_UNCONFI
 struct dl_wire_lead {
     uint64_t surplus; /* The shard's count exceeds the job's by so many tokens. */
     uint8_t state;    /* enum dl_lead_state: whether the job may end on the counts of those shards. */
+    uint64_t lag;     /* From a learner: the highest count exceeds this shard's by so many tokens. */
 };
+
+/* In units of the timeout. A learner pauses for at most the first share between two attempts to connect. A shard that
+ * returns waits for the second, which is longer, and too short for a warning. */
+#define DL_BACKOFF_SHARE (2.0 / 3)
+#define DL_RETURN_WAIT_SHARE 0.75
 
 struct dl_wire_fragment {  /* One fragment as seen by a learner, or as held by the syncer. */
     uint32_t fragment;     /* Index in the job's layout. */

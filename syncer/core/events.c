@@ -4,6 +4,7 @@
 
 #include "syncer/core/budget/finish.h"
 #include "syncer/core/rounds/closing.h"
+#include "syncer/core/rounds/outage.h"
 #include "syncer/core/rounds/seed.h"
 #include "syncer/core/settle.h"
 
@@ -27,6 +28,7 @@ void sy_core_on_heartbeat(struct sy_core *core, int64_t now_ns, uint32_t m, cons
         sy_links_heartbeat(&core->links, m, heartbeat);
     }
     sy_other_shards_report(&core->others, m, heartbeat->lead, sy_count_interval_tokens(&core->count));
+    sy_outage_hear_lag(core, heartbeat->lead.lag);
     sy_settle(core);
 }
 

@@ -182,8 +182,6 @@ class LateSurvivor(LostLearners):
     """The others are replaced during the outage, and a replacement finds the shard before the survivor does."""
 
     kind = "late-survivor"
-    # After the replacement's first rounds, the survivor's long push is damped, and its work is trained again.
-    true_warnings = f"{LostLearners.true_warnings}|trained for too long without a connection"
 
     def act(self, job):
         def joins():

@@ -94,7 +94,8 @@ static uint64_t hear(uint32_t shard, uint64_t tokens, uint64_t surplus)
 {
     struct wk_link_view view;
     in.type = DL_WIRE_HEARTBEAT;
-    in.as.heartbeat = (struct dl_wire_heartbeat){.tokens = tokens, .lead = {surplus, DL_LEAD_CONFIRMED}};
+    in.as.heartbeat =
+        (struct dl_wire_heartbeat){.tokens = tokens, .lead = {.surplus = surplus, .state = DL_LEAD_CONFIRMED}};
     say(shard);
     wk_link_view(link_, &view);
     return view.tokens_all;
@@ -110,6 +111,7 @@ static void test_the_count_is_that_of_the_lowest_shard(void)
     CU_ASSERT_EQUAL(hear(0, 900, 0), 900);
     CU_ASSERT_EQUAL(hear(1, 200, 0), 200); /* It has lost work. */
     CU_ASSERT(sends(0, DL_WIRE_HEARTBEAT) && act.message->as.heartbeat.lead.surplus == 700);
+    CU_ASSERT(sends(1, DL_WIRE_HEARTBEAT) && act.message->as.heartbeat.lead.lag == 700);
     CU_ASSERT_EQUAL(hear(0, 950, 0), 250);   /* Shard 0 has not heard that yet, */
     CU_ASSERT_EQUAL(hear(0, 300, 700), 300); /* and now it has. */
     end();

@@ -71,6 +71,42 @@ static void run_lost_work(int64_t back_seconds)
     dl_spec_free(spec);
 }
 
+static uint64_t merged_by(struct sim_world *world, uint32_t shard, int64_t seconds)
+{
+    struct dl_err err;
+    bool over = false;
+    CU_ASSERT_EQUAL_FATAL(sim_world_run(world, seconds * SECOND, &over, &err), DL_OK);
+    struct sy_core_view view;
+    sy_core_view(sim_world_core(world, shard), sim_world_now(world), &view);
+    return view.tokens_merged;
+}
+
+/* Shard 1 is away from second 15 to 115. Learner 1 is replaced just before it returns, and learner 0 is cut off. */
+static void run_newcomer(double cut_seconds, int64_t merges_seconds)
+{
+    struct dl_spec *spec = NULL;
+    struct sim_world *world = start(2, &spec);
+    merged_by(world, 0, 15);
+    sim_world_crash(world, 1, 100);
+    merged_by(world, 0, 114);
+    sim_world_kill(world, 1, 2);
+    sim_world_isolate(world, 0, cut_seconds);
+    uint64_t stored = merged_by(world, 1, 116);
+    CU_ASSERT_EQUAL(merged_by(world, 1, 126), stored);
+    struct sim_learner_view newcomer;
+    sim_world_learner(world, 1, &newcomer);
+    CU_ASSERT(newcomer.incarnations == 2 && newcomer.step > 10);
+    CU_ASSERT(merged_by(world, 1, merges_seconds) > stored);
+    sim_world_free(world);
+    dl_spec_free(spec);
+}
+
+static void test_a_shard_waits_for_a_survivor_that_a_newcomer_overtakes(void)
+{
+    run_newcomer(14, 135);
+    run_newcomer(1000, 145); /* The wait has a limit. */
+}
+
 static void test_the_job_trains_again_what_a_shard_has_missed(void)
 {
     run_lost_work(80);
@@ -84,4 +120,6 @@ static void test_learners_pause_at_the_budget_and_keep_their_work(void)
 }
 
 UNIT_MAIN("outage", {"the job trains again what a shard has missed", test_the_job_trains_again_what_a_shard_has_missed},
+          {"a shard waits for a survivor that a newcomer overtakes",
+           test_a_shard_waits_for_a_survivor_that_a_newcomer_overtakes},
           {"learners pause at the budget and keep their work", test_learners_pause_at_the_budget_and_keep_their_work})

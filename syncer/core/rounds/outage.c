@@ -3,7 +3,6 @@
 
 #include "common/mem.h"
 
-#define WAIT_SHARE 0.75    /* In units of sync.timeoutSeconds: beyond a backoff, and too short for a warning. */
 #define SURVIVOR_SHARE 0.1 /* A survivor's push covers at least this share of the outage's steps. */
 
 /* Very short steps make a fragment overdue in ordinary rounds too, so an outage also takes time. */
@@ -27,10 +26,28 @@ static bool is_under_way(const struct sy_core *core)
     return is_overdue;
 }
 
+void sy_outage_hear_lag(struct sy_core *core, uint64_t tokens)
+{
+    struct sy_outage *outage = &core->outage;
+    if (outage->merged_ns == 0 && outage->behind_ns == 0 && tokens > sy_stall_tolerance(&core->stall)) {
+        outage->behind_ns = core->shard.now_ns;
+    }
+}
+
+/* When this shard learned that it has to merge the work of an outage; 0: it knows of none. */
+static int64_t noticed_ns(const struct sy_core *core)
+{
+    if (core->outage.merged_ns == 0 && core->outage.behind_ns != 0) {
+        return core->outage.behind_ns;
+    }
+    return is_under_way(core) ? core->stall.since_ns : 0;
+}
+
 int64_t sy_outage_wait_end(const struct sy_core *core)
 {
-    bool waits = core->stall.since_ns != 0 && is_under_way(core) && sy_roster_learner_may_return(&core->roster);
-    return waits ? core->stall.since_ns + sy_ns(WAIT_SHARE * core->shard.spec->sync.timeout_seconds) : INT64_MIN;
+    int64_t since_ns = noticed_ns(core);
+    bool waits = since_ns != 0 && sy_roster_learner_may_return(&core->roster);
+    return waits ? since_ns + sy_ns(DL_RETURN_WAIT_SHARE * core->shard.spec->sync.timeout_seconds) : INT64_MIN;
 }
 
 /* --- survivors --- */

@@ -113,11 +113,10 @@ void wk_conn_end(struct wk_link *link, int64_t now_ns, uint32_t shard)
     move(link, shard, WK_CONN_OVER);
 }
 
-/* A shard that returns waits for its learners' work for three quarters of its timeout, so no pause is that long. */
 static int64_t backoff_ns(struct wk_link *link, const struct wk_conn *conn)
 {
     uint32_t doublings = DL_MIN(conn->attempts, 16u);
-    uint64_t most_ms = DL_MIN(2 * (uint64_t)conn->timeout_ms / 3 + 1, (uint64_t)WK_BACKOFF_MAX_MS);
+    uint64_t most_ms = DL_MIN((uint64_t)(DL_BACKOFF_SHARE * conn->timeout_ms) + 1, (uint64_t)WK_BACKOFF_MAX_MS);
     uint64_t pause_ms = DL_MIN((uint64_t)WK_BACKOFF_MIN_MS << doublings, most_ms);
     return (int64_t)(pause_ms / 2 + dl_rng_below(&link->contact.rng, pause_ms / 2 + 1)) * WK_NS_PER_MS;
 }

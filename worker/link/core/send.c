@@ -225,8 +225,8 @@ static void add_warning(struct wk_link *link, struct dl_wire_heartbeat *heartbea
 static bool has_news(const struct wk_link *link, int64_t now_ns, uint32_t shard)
 {
     struct dl_wire_lead lead = wk_counts_report(link, now_ns, shard), sent = link->out[shard].lead_sent;
-    return lead.state != sent.state || lead.surplus != sent.surplus || link->conns[shard].report_due ||
-           wk_handover_is_due(link, shard) || has_warning(link, shard);
+    return lead.state != sent.state || lead.surplus != sent.surplus || lead.lag != sent.lag ||
+           link->conns[shard].report_due || wk_handover_is_due(link, shard) || has_warning(link, shard);
 }
 
 static bool send_heartbeat(struct wk_link *link, int64_t now_ns, uint32_t shard, struct dl_wire_message *out)

@@ -74,7 +74,8 @@ struct dl_wire_lead wk_counts_report(const struct wk_link *link, int64_t now_ns,
         return (struct dl_wire_lead){0};
     }
     return (struct dl_wire_lead){.surplus = surplus_of(link, shard),
-                                 .state = is_awaited ? DL_LEAD_UNCONFIRMED : DL_LEAD_CONFIRMED};
+                                 .state = is_awaited ? DL_LEAD_UNCONFIRMED : DL_LEAD_CONFIRMED,
+                                 .lag = link->counts.shards[shard].lag};
 }
 
 bool wk_budget_is_spent(const struct wk_link *link)
