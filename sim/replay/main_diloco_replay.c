@@ -179,14 +179,12 @@ static int replay(struct sim_record *record, struct arguments *arguments)
         fprintf(stderr, "diloco replay: after %" PRIu64 " rounds that agree: %s\n", result.rounds, err.text);
         return DL_EXIT_USAGE;
     }
-    if (arguments->options.verify_only && result.rounds == 0 && !result.difference.found) {
-        fprintf(stderr, "diloco replay: no pushes were kept: set syncer.keepPushes, or leave out --verify-only\n");
-        return DL_EXIT_USAGE;
-    }
-    if (arguments->options.until != UINT64_MAX && result.rounds == 0 && !result.difference.found) {
-        fprintf(stderr,
-                "diloco replay: nothing was compared, since no round up to %" PRIu64 " has merged: raise --until\n",
-                arguments->options.until);
+    bool lacks_pushes = arguments->options.verify_only && !record->specs[0].spec->syncer.keep_pushes;
+    bool has_limit = arguments->options.until != UINT64_MAX;
+    if (result.rounds == 0 && !result.difference.found && (arguments->options.verify_only || has_limit)) {
+        fprintf(stderr, "diloco replay: nothing was compared, since %s\n",
+                has_limit && !lacks_pushes ? "no round up to that of --until has merged: raise --until"
+                                           : "no pushes were kept: set syncer.keepPushes, or leave out --verify-only");
         return DL_EXIT_USAGE;
     }
     return result.difference.found ? DL_EXIT_FAILED : DL_EXIT_OK;

@@ -291,7 +291,7 @@ def test_a_figure_that_differs_from_the_results_is_found(build):
             check(done.returncode == 1 and page.name in done.stderr and page.read_text() != right, done.stderr)
             check(results().returncode == 0 and page.read_text() == right, f"{page.name} was not restored")
         path = tree / "tests/bench/baseline.json"
-        last_release = re.findall(r"^## (\S+)", (ROOT / "CHANGELOG.md").read_text(), re.M)[1]
+        last_release = noting.releases()[1]
         path.write_text(re.sub(r'"after": "[^"]*"', '"after": "0.0.1"', path.read_text()))
         check(results().returncode == 0 and "this release passes 0," in (tree / "tests/bench/goals.md").read_text(),
               "a figure of an earlier release meets a goal")

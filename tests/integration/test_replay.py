@@ -200,6 +200,9 @@ def check_merges_alone(e, made):
     last = rows(e, "select max(version) from commits where fragment = 0")[0][0]
     data = folders[0] / f"pushes-000-v{last - 3:010d}.bin"
     data.write_bytes(data.read_bytes()[:-5])
+    done = subprocess.run([e.bin / "diloco", "replay", *folders, "--verify-only", "--until", "0"], capture_output=True,
+                          text=True, timeout=stretched(60))
+    check(done.returncode == 2 and "raise --until" in done.stderr, done.stderr)
     result = replay(e, *folders, "--verify-only")
     # The version cannot be checked, nor what builds on it, until one whose predecessor's file is kept: the last.
     check(result["unverified"] == 3 and result["replayedRounds"] == made - 3, f"{result}, {made} rounds")

@@ -314,7 +314,7 @@ class Learner(BaseLearner, Member):
         self._overtime = Overtime(time.monotonic())
         if self.is_main and self._epochs.steps_left > SLACK_STEPS:
             library.announce("training is over, and the last loop takes %d more steps to reach its len(loader). They "
-                             "are undone. A loop that counts steps ends with the job", self._epochs.steps_left)
+                             "are undone. To skip them, add `if learner.ended: break`", self._epochs.steps_left)
 
     def _limit_overtime(self, epochs: Epochs) -> None:
         if epochs.is_finishing and self.ranks.any(not self._overtime.allows(epochs.steps_left, time.monotonic())):
