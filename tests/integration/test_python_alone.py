@@ -118,6 +118,8 @@ AVERAGES = {
     "list": lambda model: (own := [one.detach().clone() for one in model.parameters()],
                            lambda: zip(own, (one.data for one in model.parameters()))),
     "dict": lambda model: (own := copy.deepcopy(model.state_dict()), lambda: zip(own.values(), tensors_of(model))),
+    "sorted": lambda model: (own := dict(sorted(copy.deepcopy(model.state_dict()).items())),
+                             lambda: ((own[name], one) for name, one in model.state_dict().items())),
     "scattered": lambda model: (own := [types.SimpleNamespace(value=one.data.clone()) for one in model.parameters()],
                                 lambda: zip((one.value for one in own), (one.data for one in model.parameters())))}
 
@@ -160,14 +162,14 @@ def averaging_script(kind, has_reference, dies_at=None):
 def test_a_moving_average_does_not_start_over(build):
     """The learner restarts at 90 % of the budget. A frozen copy beside the average must stay as it is."""
     for kind, has_reference, ranks in (("module", False, 1), ("module", True, 1), ("list", True, 1), ("dict", False, 1),
-                                       ("module", True, 2), ("scattered", False, 1)):
+                                       ("sorted", True, 1), ("module", True, 2), ("scattered", False, 1)):
         script = functools.partial(averaging_script, kind, has_reference)
         with Job(build, 100 * ranks, learners=1, **LOSSLESS) as job:
             check(job.train(functools.partial(script, 90), "first", ranks)[0] < 0.2, "the first average was changed")
             if kind == "scattered":
                 check("state=" in (text := job.train(functools.partial(refusal, script))), text)
                 continue
-            if not has_reference:  # As in a learner that returns after the job's end, and saves at once.
+            if not has_reference:  # The script may save its average before it takes a step.
                 check(job.train(functools.partial(script, 0), "idle")[0] == 1, f"{kind}: no reset without a step")
             average, reference = job.train(script, "second", ranks)
             check(average > 0.5 and abs(reference) < 1e-6, f"{kind}, {ranks} ranks: {average}, {reference}")

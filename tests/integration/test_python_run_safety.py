@@ -35,6 +35,7 @@ for epoch in learner.epochs(EPOCHS):
         learner.step(tokens=len(batch))
         time.sleep(0.02)
 """
+COPY = "{name: value.clone() for name, value in model.state_dict().items()}"
 SAVE = """
 if learner.is_main:
     if not os.path.exists("preempted"):
@@ -69,25 +70,24 @@ def test_edited_code_is_refused_until_a_resume(build):
 
 
 def test_a_main_learner_that_is_killed_after_training_still_saves(build):
-    with prepared(build, HEAD + LOOP + SAVE, 400) as run:
+    """Its frozen reference copy and its teacher are the same in every process."""
+    head = HEAD.replace("learner =", f"reference, teacher = {COPY}, torch.nn.Linear(8, 8)\nlearner =")
+    with prepared(build, head + LOOP + SAVE, 400) as run:
         run.exit(180)
         saved = (run.folder / "saved").read_bytes()
         check(saved in (run.dir / "final/model.safetensors").read_bytes(), "it saved other weights than the job's")
         check(not run.report()["outcome"]["warnings"], json.dumps(run.report()["outcome"]))
 
 
-def test_a_script_that_keeps_its_best_weights_never_saves_untrained_ones(build):
-    """Its second run takes no step. Beside another copy, nothing says which one is the best."""
-    copy = "{name: value.clone() for name, value in model.state_dict().items()}"
-    for other in ("None", copy):
-        head = HEAD.replace("learner =", f"best, other = {copy}, {other}\nlearner =")
-        with prepared(build, f"{head}{LOOP}    best = {copy}\nmodel.load_state_dict(best)\n{SAVE}", 400) as run:
-            run.exit(180, code=0 if other == "None" else 1)
-            if other == "None":
-                saved = (run.folder / "saved").read_bytes()
-                check(saved in (run.dir / "final/model.safetensors").read_bytes(), "it saved untrained weights")
-            else:
-                check(not (run.folder / "saved").exists() and "state=" in run.text(), run.text())
+def test_a_script_that_keeps_its_best_weights_never_saves_other_ones(build):
+    """Its second run takes no step, so it does not have them. The first copy may be made before training or in it."""
+    for first in (COPY, "None"):
+        head = HEAD.replace("learner =", f"best = {first}\nlearner =")
+        tail = f"    best = {COPY} if epoch == 0 else best\nif best:\n    model.load_state_dict(best)\n{SAVE}"
+        with prepared(build, head + LOOP + tail, 400) as run:
+            run.exit(180, code=1)
+            check(not (run.folder / "saved").exists() and "outside state=" in run.text(), run.text())
+            check((run.dir / "final/model.safetensors").exists(), "the job's weights are not exported")
 
 
 def listening_addresses(pids):
@@ -109,5 +109,5 @@ if __name__ == "__main__":
     with mock.patch.dict(os.environ, PYTHONPATH=str(PACKAGE)):
         os.environ.pop("GLOO_SOCKET_IFNAME", None)
         main([test_edited_code_is_refused_until_a_resume, test_a_main_learner_that_is_killed_after_training_still_saves,
-              test_a_script_that_keeps_its_best_weights_never_saves_untrained_ones,
+              test_a_script_that_keeps_its_best_weights_never_saves_other_ones,
               test_ranks_listen_only_on_loopback])

@@ -185,6 +185,8 @@ class Learner(BaseLearner, Member):
             Error: If the job has no token budget, or the script takes no step in an epoch."""
         if not self.in_job or count < 1:
             yield from range(count)
+        if self.in_job and self.has_result and self.ended is not None and self.is_main:
+            library.announce("training has ended, so the loop over learner.epochs is skipped and sets no variables")
         if not self.in_job or count < 1 or self.ended is not None:
             return
         if not self.info.token_budget:
@@ -337,6 +339,8 @@ class Learner(BaseLearner, Member):
             self._copies.evaluate()
             if self.has_result:
                 self._state.check_averages()
+            if self._has_last_weights:
+                self._state.end_averages()
             self._save_state()
             if self._has_last_weights:
                 self._exchange.end_training()

@@ -80,7 +80,7 @@ class Member(BaseMember):
                 self._copies.resume()
                 self._publish()
                 if is_learner:
-                    self._state.begin_averages(self.ended is not None)
+                    self._state.begin_averages(self.ended is not None and self.is_main_learner)
                 self._exchange.has_joined = True
         except BaseException:
             self.close()

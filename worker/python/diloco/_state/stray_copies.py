@@ -3,11 +3,13 @@
 In a process that joins a job under way, such an average holds the script's initial weights. So it is reset to the
 job's. A frozen reference model looks the same at first, so a copy counts as an average only once it has moved towards
 the weights, here or in an earlier learner. A copy that an earlier learner has dropped during training counts too, since
-a script that keeps its best weights replaces the copy with a better one."""
+a script that keeps its best weights replaces the copy with a better one.
+
+Once training has ended, a new process cannot rebuild such a copy, and would save a wrong one over its predecessor's."""
 from __future__ import annotations
 
 import weakref
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 import torch
@@ -22,6 +24,9 @@ _COSINE_MIN = 0.9  # Between the moves of an average and of the weights.
 _STARTED_OVER = ("the script keeps a moving average or a best copy of the weights, which has started over from "
                  "untrained ones in this learner: pass it to diloco.Learner or the callback as state={'ema': ema}, "
                  "and update it in place")
+_CANNOT_FINISH = ("the script's lines after training cannot run again, because it keeps a moving average or a best copy "
+                  "of the weights outside state=, which is lost with its process. Its files are unchanged, and the "
+                  "job's weights are exported. To train on and save anew, raise training.tokenBudget and resume")
 _Pairs = list[tuple[torch.Tensor, torch.Tensor]]  # Each tensor of a copy, and the model's.
 
 
@@ -57,14 +62,17 @@ def _orders(module: torch.nn.Module) -> Iterator[list[torch.Tensor]]:
     yield [parameter for parameter in module.parameters() if parameter.requires_grad]
 
 
-def _holders(aliases: list[torch.Tensor]) -> Iterator[list[Any]]:
-    """Yield the content of each module, list and dict that may hold one of these tensors."""
+def _holders(aliases: list[torch.Tensor], names: list[str]) -> Iterator[list[Any]]:
+    """Yield the content of each module, list and dict that may hold one of these tensors. A dict is also yielded in
+    the order of these names, if they are its keys."""
     for module in objects.instances(torch.nn.Module):
         if "_modules" in vars(module) and any(own is alias for own in module.parameters() for alias in aliases):
             yield next(_orders(module))
     for holder in objects.referrers(*aliases):
         if isinstance(holder, (list, tuple, dict)):
             yield list(holder.values() if isinstance(holder, dict) else holder)
+        if isinstance(holder, dict) and holder.keys() <= set(names):
+            yield [holder[name] for name in names if name in holder]
 
 
 class StrayCopies:
@@ -74,21 +82,29 @@ class StrayCopies:
         is_lost: Whether a copy has turned out to be state that was not carried over.
     """
 
-    def __init__(self, model: torch.nn.Module, parameters: list[torch.Tensor], known: list[torch.Tensor]) -> None:
+    def __init__(self, model: torch.nn.Module, parameters: list[torch.Tensor],
+                 known: Callable[[], list[torch.Tensor]]) -> None:
         self._model, self.is_lost, self._is_under_way = model, False, False
         self._averages = self._earlier_averages = 0
+        self._known = lambda: [*parameters, *known()]
+        self._ends_with_copy = self._ended_with_copy = False  # This process, and the one that saved the state.
+        self._from_start: list[weakref.ref[torch.Tensor]] | None = None  # With other values too, as in a teacher.
         self._copies: list[weakref.ref[torch.Tensor]] = []  # Those that are not known to be averages.
         self._seen: list[weakref.ref[torch.Tensor]] | None = None  # One for each copy that outlasted the first steps.
         first = next((one for one in parameters if _is_readable(one) and len(_sample(one).unique()) > 2), None)
         if first is None:
             return
         self._first, self._initial = first, _sample(first)
-        addresses = {_address(tensor) for tensor in (*parameters, *known)
-                     if isinstance(tensor, torch.Tensor) and _is_readable(tensor)}
-        self._copies = [weakref.ref(one) for one in objects.instances(torch.Tensor)
-                        if hasattr(one, "to_local") == hasattr(first, "to_local") and _is_readable(one)
-                        and one.shape == first.shape and _address(one) not in addresses
-                        and _sample(one).equal(self._initial)]
+        others = self._others()
+        self._from_start = list(map(weakref.ref, others))
+        self._copies = [weakref.ref(one) for one in others if _sample(one).equal(self._initial)]
+
+    def _others(self) -> list[torch.Tensor]:
+        """Return the unknown tensors that have the shape of the first parameter."""
+        addresses = {_address(one) for one in self._known() if isinstance(one, torch.Tensor) and _is_readable(one)}
+        return [one for one in objects.instances(torch.Tensor)
+                if hasattr(one, "to_local") == hasattr(self._first, "to_local") and _is_readable(one)
+                and one.shape == self._first.shape and _address(one) not in addresses]
 
     def capture(self, _is_late: bool) -> int:
         dropped = sum(reference() is None for reference in self._seen or ())
@@ -98,17 +114,32 @@ class StrayCopies:
         self._earlier_averages = int(captured or 0)
         return True
 
-    def begin(self, is_under_way: bool, has_ended: bool) -> None:
-        """Call once the model has the job's weights. The script may save its average without taking another step.
+    def end(self) -> None:
+        """Call when the job has ended, before the state is saved. Looks for a copy that was made during training."""
+        if self._from_start is None:
+            return
+        earlier = {id(reference()) for reference in self._from_start}
+        made = [one for one in self._others() if id(one) not in earlier]
+        self._ends_with_copy = bool(made and self._pairs(made))
+
+    def capture_end(self, _is_late: bool) -> bool:
+        return self._ends_with_copy
+
+    def restore_end(self, captured: Any) -> bool:
+        self._ended_with_copy = bool(captured)
+        return True
+
+    def begin(self, is_under_way: bool, only_saves: bool) -> None:
+        """Call once the model has the job's weights. `only_saves`: this is the main learner of a finished job.
 
         Raises:
-            Refused: If no step is left that could tell the average from the other copies."""
+            Refused: If it would save a copy that is lost."""
         self._is_under_way = is_under_way
+        if only_saves and (self._earlier_averages or self._ended_with_copy):
+            raise Refused(_CANNOT_FINISH)
         if len(copies := self._living()) == self._earlier_averages:
             for aliases in copies:
                 self._adopt(aliases, share=0.0)
-        elif has_ended and 0 < self._earlier_averages < len(copies):
-            raise Refused(_STARTED_OVER)
 
     def check(self) -> None:
         """Look for copies that have changed. This waits for the device if there are any copies.
@@ -155,7 +186,9 @@ class StrayCopies:
 
         orders = [order for module in self._model.modules() if any(own is self._first for own in module.parameters())
                   for order in _orders(module)]
-        matches = [list(zip(held, order)) for held in _holders(aliases) for order in orders
+        names = [name for prefix, part in self._model.named_modules()
+                 for name, _ in (*part.named_parameters(prefix, recurse=False), *part.named_buffers(prefix, False))]
+        matches = [list(zip(held, order)) for held in _holders(aliases, names) for order in orders
                    if len(held) == len(order) > 1 and shapes(held) == shapes(order)]
         return max((pairs for pairs in matches if any(id(one) in map(id, aliases) and own is self._first
                                                       for one, own in pairs)), key=len, default=[])

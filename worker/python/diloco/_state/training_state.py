@@ -77,7 +77,7 @@ class TrainingState(Handover):
         # The flat views that an owner of master weights keeps would pass for copies of a vector.
         trained = [entry.in_module for entry in tensors if not entry.is_buffer and not entry.is_absent
                    and not (isinstance(entry.tensor, Master) and len(entry.shape) < 2)]
-        self._strays = StrayCopies(model, trained, [
+        self._strays = StrayCopies(model, trained, lambda: [
             *(entry.tensor for entry in tensors), *(one for state in self._declared for one in state.originals()),
             *(value for root in family.roots for _, value in walk(root) if isinstance(value, torch.Tensor))])
         self.exchange = StateExchange(shared, ranks, device_of([local(entry.tensor) for entry in tensors]))
@@ -113,6 +113,7 @@ class TrainingState(Handover):
             self.registry["schedule"] = Entry(self.schedule.names, self.schedule.capture, self._restore_schedule,
                                               is_essential=True)
         self.registry["averages"] = Entry(list, self._strays.capture, self._strays.restore)
+        self.registry["ends_with_copy"] = Entry(list, self._strays.capture_end, self._strays.restore_end)
         for state in self._declared:
             self._add_declared(state)
 
@@ -204,9 +205,12 @@ class TrainingState(Handover):
         if self._files is not None:
             self._save_position(self._files, info.tokens_all)
 
-    def begin_averages(self, has_ended: bool) -> None:
-        """Call once the model has the job's weights."""
-        self._strays.begin(self._is_under_way, has_ended)
+    def begin_averages(self, only_saves: bool) -> None:
+        """Call once the model has the job's weights. `only_saves`: this is the main learner of a finished job."""
+        self._strays.begin(self._is_under_way, only_saves)
+
+    def end_averages(self) -> None:
+        self._strays.end()
 
     def check_averages(self) -> None:
         self._strays.check()
