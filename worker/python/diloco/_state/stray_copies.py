@@ -24,9 +24,9 @@ _COSINE_MIN = 0.9  # Between the moves of an average and of the weights.
 _STARTED_OVER = ("the script keeps a moving average or a best copy of the weights, which has started over from "
                  "untrained ones in this learner: pass it to diloco.Learner or the callback as state={'ema': ema}, "
                  "and update it in place")
-_CANNOT_FINISH = ("the script's lines after training cannot run again, because it keeps a moving average or a best copy "
-                  "of the weights outside state=, which is lost with its process. Its files are unchanged, and the "
-                  "job's weights are exported. To train on and save anew, raise training.tokenBudget and resume")
+_CANNOT_FINISH = ("the script's lines after training cannot run again, because it keeps a moving average or a best "
+                  "copy of the weights outside state=, which is lost with its process. Its files are unchanged, and "
+                  "the job's weights are exported. To train on and save anew, raise training.tokenBudget and resume")
 _Pairs = list[tuple[torch.Tensor, torch.Tensor]]  # Each tensor of a copy, and the model's.
 
 
