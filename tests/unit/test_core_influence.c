@@ -55,11 +55,11 @@ static void merge(struct rig *rig, uint64_t round, double norm, struct outcome *
     }
 }
 
-static struct outcome train(struct rig *rig, struct strength strong)
+static struct outcome train_for(struct rig *rig, struct strength strong, uint32_t turns)
 {
     struct outcome outcome = {0};
     const int64_t step_ns = rig->step_ns;
-    for (uint32_t turn = 0; turn < TURNS; turn++) {
+    for (uint32_t turn = 0; turn < turns; turn++) {
         rig->now_ns += step_ns;
         for (uint32_t m = LEARNERS; m-- > 0;) {
             uint32_t steps = m == STRONG ? strong.speed : 1, batch = m == STRONG ? strong.batch : 1;
@@ -84,6 +84,11 @@ static struct outcome train(struct rig *rig, struct strength strong)
     outcome.counted_share = (double)view.tokens / (double)rig->members[STRONG].tokens;
     sy_core_limit_warning(rig->core, outcome.warning, sizeof outcome.warning);
     return outcome;
+}
+
+static struct outcome train(struct rig *rig, struct strength strong)
+{
+    return train_for(rig, strong, TURNS);
 }
 
 static void test_trusted_learners_count_by_their_work(void)
@@ -122,6 +127,20 @@ static void test_a_faulty_strong_learner_gets_the_usual_limits(void)
     rig_free(rig);
 }
 
+static void test_the_first_pushes_of_a_fresh_optimizer_are_not_reported(void)
+{
+    for (enum dl_origin origin = DL_ORIGIN_PEER; origin <= DL_ORIGIN_SKIPPED; origin++) {
+        struct rig *rig = start(DL_RULE_DEFAULT, DL_TRUST_KNOWN, OWN);
+        const struct dl_wire_heartbeat heartbeat = {.handover = {.moments = (uint8_t)origin}};
+        sy_core_on_heartbeat(rig->core, rig->now_ns, STRONG, &heartbeat);
+        rig_event(rig);
+        uint32_t is_fresh = origin >= DL_ORIGIN_FRESH;
+        CU_ASSERT_EQUAL(train_for(rig, (struct strength){1, 8, 10}, TURNS / 3).logged, !is_fresh);
+        CU_ASSERT_EQUAL(train(rig, (struct strength){1, 8, 10}).logged, is_fresh); /* Lasting ones are. */
+        rig_free(rig);
+    }
+}
+
 static void test_each_remedy_helps(void)
 {
     static const struct {
@@ -147,4 +166,6 @@ static void test_each_remedy_helps(void)
 
 UNIT_MAIN("core_influence", {"trusted learners count by their work", test_trusted_learners_count_by_their_work},
           {"a faulty strong learner gets the usual limits", test_a_faulty_strong_learner_gets_the_usual_limits},
+          {"the first pushes of a fresh optimizer are not reported",
+           test_the_first_pushes_of_a_fresh_optimizer_are_not_reported},
           {"each remedy helps", test_each_remedy_helps})

@@ -85,6 +85,11 @@ static void follow_limits(struct sy_core *core, uint32_t local, const struct sy_
         sy_cross_check_excuses(&core->guard.cross_check, who->learner)) {
         return; /* Nothing that this learner could change is the cause. */
     }
+    uint8_t moments = core->peers.members[who->member].handover.moments;
+    if ((moments == DL_ORIGIN_FRESH || moments == DL_ORIGIN_SKIPPED) && own->fresh_pushes < mean_length(core)) {
+        own->fresh_pushes++; /* On a settled model, its first pushes are several times as long as later ones. */
+        return;
+    }
     own->pushes = DL_MIN(own->pushes + 1, mean_length(core));
     own->kept += (kept_of(core, local, who) - own->kept) / own->pushes;
     own->is_held_back = own->pushes == mean_length(core) && own->kept < (own->is_held_back ? KEPT_ENOUGH : KEPT_LOW);
