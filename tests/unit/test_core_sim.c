@@ -347,17 +347,21 @@ static void test_faults_then_finish(void)
  * gets a unit test of its own. */
 static void test_seeds_that_failed_once(void)
 {
-    static const uint64_t seeds[] = {7677,    /* A lease overtook one that was lost with the connection. */
-                                     12259,   /* After a rejection, every commit reset a slow learner. */
-                                     15867,   /* A shortened lease was counted, and then given back. */
-                                     56154,   /* A shortening and a return were written as one change. */
-                                     46200,   /* A push was announced again after it had been refused. */
-                                     18182,   /* The check blamed a synchronous learner for being late, */
-                                     6318,    /* or for having no step on the version that it was asked for, */
-                                     32882,   /* and an old learner whose versions were stale on arrival. */
-                                     31929,   /* The simulation lost a cut that a later version had made durable. */
-                                     110849,  /* Nine learners in a row had taken over each other's state. */
-                                     213837}; /* A peer's copy replaced a fragment while its push was on its way. */
+    static const uint64_t seeds[] = {
+        7677,      /* A lease overtook one that was lost with the connection. */
+        12259,     /* After a rejection, every commit reset a slow learner. */
+        15867,     /* A shortened lease was counted, and then given back. */
+        56154,     /* A shortening and a return were written as one change. */
+        46200,     /* A push was announced again after it had been refused. */
+        18182,     /* The check blamed a synchronous learner for being late, */
+        6318,      /* or for having no step on the version that it was asked for, */
+        32882,     /* and an old learner whose versions were stale on arrival. */
+        31929,     /* The simulation lost a cut that a later version had made durable. */
+        110849,    /* Nine learners in a row had taken over each other's state. */
+        213837,    /* A peer's copy replaced a fragment while its push was on its way. */
+        82710658,  /* A difference was made for a lossy copy, which a peer's had overtaken. */
+        82745725,  /* The same. */
+        82758805}; /* The check blamed a synchronous learner whose updates overtook its pulls. */
     struct sim_counts sum = {0};
     for (size_t i = 0; i < DL_COUNT_OF(seeds); i++) {
         CU_ASSERT(run_seed(seeds[i], &sum));

@@ -29,6 +29,7 @@ static const enum sy_cycle_state next_state[][SY_CYCLE_UPDATING + 1] = {
     [SY_CYCLE_ON_ASK] =        {TRAINING, PULLED,   PUSHED,   UPDATING},
     [SY_CYCLE_ON_ASK_FINAL] =  {TRAINING, PULLED,   PUSHED,   UPDATING},
     [SY_CYCLE_ON_FLUSH] =      {TRAINING, PULLED,   PUSHED,   UPDATING},
+    [SY_CYCLE_ON_HELD] =       {TRAINING, PULLED,   PUSHED,   UPDATING},
     [SY_CYCLE_ON_FLOOR] =      {TRAINING, PULLED,   PUSHED,   UPDATING},
 };
 /* clang-format on */
@@ -67,6 +68,7 @@ void sy_cycle_step(struct sy_cycle *cycle, enum sy_cycle_event event, uint64_t v
     case SY_CYCLE_ON_RETURN: cycle->has_final_pull = false; break;
     case SY_CYCLE_ON_ASK_FINAL: cycle->has_final_pull = true; break;
     case SY_CYCLE_ON_FLUSH: cycle->is_flushed = true; break;
+    case SY_CYCLE_ON_HELD: cycle->from_peer = version; break;
     case SY_CYCLE_ON_FLOOR: cycle->floor = version; break;
     case SY_CYCLE_ON_PUSH:
         cycle->pushed_base = version;

@@ -37,6 +37,7 @@ enum sy_cycle_event {
     SY_CYCLE_ON_ASK,        /* Any pull of a round that is not the last. */
     SY_CYCLE_ON_ASK_FINAL,  /* A final pull. */
     SY_CYCLE_ON_FLUSH,      /* The pull for the last work of a learner that leaves. */
+    SY_CYCLE_ON_HELD,       /* The version that the learner may take from a peer. */
     SY_CYCLE_ON_FLOOR,      /* The fragment's floor, after a restart or a takeover. */
 };
 
@@ -58,6 +59,7 @@ struct sy_cycle {
     uint64_t sent_version;   /* The last update that began to be sent. */
     uint64_t last_quantized; /* The learner's copy of any later version is exact. */
     uint64_t mirrored;       /* What this process was last sent from a mirror, which may have served another one. */
+    uint64_t from_peer;      /* It may hold a peer's exact copy of this version, whatever it was sent. */
 };
 
 struct sy_cycle_hello {

@@ -109,9 +109,9 @@ static bool plan_update(struct sy_exchange *exchange, uint32_t m, uint64_t mirro
     if (cycle->is_withdrawn && is_durable) {
         return false;
     }
-    /* The learner's push proves that it holds what the mirror holds. */
+    /* The learner's push proves that it holds what the mirror holds, unless a peer has given it that version. */
     bool has_base = cycle->is_quantized && mirrored != 0 && mirrored == cycle->mirrored &&
-                    mirrored == cycle->pushed_base && mirrored == cycle->sent_version;
+                    mirrored == cycle->pushed_base && mirrored == cycle->sent_version && mirrored != cycle->from_peer;
     bool is_lossy = sy_exchange_gets_quantized(exchange, m) && is_durable && !is_last;
     update->flags = cycle->must_reset || is_last ? DL_UPDATE_RESET : DL_UPDATE_REBASE;
     uint64_t base = is_durable ? sy_stream_base(exchange, local, m) : 0;

@@ -55,6 +55,10 @@ void sy_holds_committed(struct sy_holds *holds, uint32_t local)
 
 bool sy_holds_told(struct sy_holds *holds, uint32_t local, uint32_t m, bool same)
 {
+    if (same) {
+        sy_cycle_step(sy_cycle_of(holds->exchange, local, m), SY_CYCLE_ON_HELD,
+                      holds->exchange->shard->fragments[local].version);
+    }
     if (holds->members[m].fragments[local] == SY_HOLD_NONE) {
         return false; /* The fragment was sent, or is on its way. */
     }
