@@ -31,7 +31,7 @@ SYSTEMS = {"ours": "Decoupled DiLoCo", "ddp": "DDP with restarts", "hsdp": "torc
            "diloco": "torchft 0.2.0, DiLoCo"}
 TRACES = ("trickle", "zonal", "regions")
 FAIREST = "regions_40g"  # torchft sends float32 here. With links four times as fast, it fares as it would at 8 bits.
-SCALE_LINK = "#what-to-expect-at-8-b-and-70-b"
+SCALE_LINK = "#what-to-expect-at-8-b"
 VARIANTS = {"": "", "_notice": ", with notice", "_40g": ", 40 Gbit/s"}
 LINKS = {  # A row of bench_links.py: the run, its links, and its seeds.
     "small_two_175k": ("68 k, 600 steps of 0.15 s", "two at 175 kbit/s", 3),
@@ -78,9 +78,6 @@ class Figures:
     def is_current(self, name: str) -> bool:
         return self.has(name) and self.stored["figures"][name].get("after") == self._last_release
 
-    def origin(self, name: str) -> str:
-        return f"{self(name, 'machine')}, at {self(name, 'commit')}"
-
     def has(self, name: str) -> bool:
         return name in self.stored["figures"]
 
@@ -120,20 +117,7 @@ def failures(figure: Figures) -> Section:
         "Simulated goodput, in percent",
         [(METHODS[name], 100 * value, name.startswith("decoupled")) for name, value in goodput.items()],
         ["The simulation assumes 7 B parameters, steps of 10 s, and 20 minutes to replace a machine. "
-         "See [its model](../sim/forecast/README.md). These figures are from real processes:",
-         table(["Event", "Result"], [
-             ["Time until a new learner's first push is merged, relative to the transfer time of its 1 GiB of state at "
-              "1 Gbit/s",
-              f"{figure('recovery_first_push'):.2f}"],
-             ["The other learners' rounds per second meanwhile, relative to their usual rate, on shared cores",
-              percent(figure("recovery_others_rate_shared"))],
-             ["A remote site's time to its first step, relative to the transfer time of the model in float32",
-              f"{figure('sites_join_ratio'):.2f}"],
-             ["Merged share of a site that was cut off for 20 s", percent(figure("sites_merged_min"))],
-             ["`diloco revoke`, until the site has stopped", f"{figure('sites_revoke_seconds'):.1f} s"]]),
-         "The three sites train 0.8 M parameters over emulated links of 1 to 5 Mbit/s; each row on sites shows the "
-         "worst of them. "
-         + figure.source("sim recovery sites")])
+         "See [its model](../sim/forecast/README.md). " + figure.source("sim")])
 
 
 def preemptions(figure: Figures, simulated: Section) -> Section:
@@ -278,8 +262,8 @@ def syncer(figure: Figures) -> list[str]:
         table(["Syncer of 1 B parameters", "Without TLS", "With TLS"],
               ([label, *(f"{figure(f'syncer_{name}{tls}'):{form}}" for tls in ("", "_tls"))]
                for label, name, form in rows)),
-        f"The first column ran on {figure.origin('syncer_cores_per_billion')}, and the second on "
-        f"{figure.origin('syncer_cores_per_billion_tls')}. Compare times only on the same machine.",
+        f"The first column ran on {figure('syncer_cores_per_billion', 'machine')}, and the second on "
+        f"{figure('syncer_cores_per_billion_tls', 'machine')}. Compare times only on the same machine.",
         *sizing(figure), *cost(figure)]
 
 
@@ -299,25 +283,12 @@ def sizing(figure: Figures) -> list[str]:
 
 
 def cost(figure: Figures) -> list[str]:
-    def times(name: str) -> str:
-        return f"{figure(f'cost_{name}', 'ratio'):.3f}"
-
     return [
-        table(["At default settings", "Result"], [
-            ["Final loss after 2,400 steps on fast links, relative to a job that sends float32", times("traffic_loss")],
-            ["600 steps with a disk that writes 0.03 bytes per parameter and step, relative to an unlimited disk",
-             f"merged share {times('disk_merged')}, steps per second {times('disk_pace')}, loss {times('disk_loss')}"],
-            ["The syncer's peak memory with 64 learners of 10 M parameters at 2 Mbit/s",
-             f"{figure('cost_memory_64'):.0f} MiB, {times('memory_64')} of that with 4"],
-            ["The syncer's peak memory while it stores Adam's state for 200 M parameters (mean of three runs)",
-             f"{figure('state_store_memory', 'ratio'):.2f} of its usual peak"],
-            ["The syncer's CPU time per stored result, with 4,000 small files (mean of three runs)",
-             f"{figure('results_growth'):.0f} µs, {figure('results_growth', 'ratio'):.2f} of that with 400"],
-            ["Merged share of 1,000 learners of 24 k parameters", percent(figure("cost_merged_1000"), 1)]]),
-        "The first two rows are means of three seeds with the 68 k-parameter model. The slow disk costs loss "
-        "because it prevents the warm-up's frequent merges. "
-        "The other rows are from learners that sleep instead of computing, and from one run unless stated. "
-        + figure.source("cost")]
+        f"With 64 learners of 10 M parameters at 2 Mbit/s, a syncer's memory peaks at {figure('cost_memory_64'):.0f} "
+        f"MiB, which is {figure('cost_memory_64', 'ratio'):.2f} times its peak with four (one run). While it stores "
+        f"Adam's state for 200 M parameters, it needs {figure('state_store_memory', 'ratio'):.2f} times its usual peak "
+        "(mean of three runs).",
+        figure.source("cost")]
 
 
 def overhead(figure: Figures) -> Section:
@@ -349,8 +320,6 @@ def overhead(figure: Figures) -> Section:
               f"{figure('push_cpu'):.2f} without TLS"],
              ["Receiving an update over TLS", figure.ranged("broadcast_cpu_tls", ".2f"),
               f"{figure('broadcast_cpu'):.2f} without TLS"]]),
-         f"The outer step ran on {figure.origin('outer_step_cpu')}, the rows on TLS on "
-         f"{figure.origin('push_cpu_tls')}, and the stall on {figure.origin('large_stall_over_copy')}.",
          "On CPUs, the learner orthogonalizes and encodes in the background, during the sleep. On a GPU, that work "
          "runs in the same CUDA stream as the training, so these stall times do not apply to GPUs.",
          "All processes share the cores and use loopback. The figure for an outer step is the CPU time of all "
@@ -363,45 +332,30 @@ def overhead(figure: Figures) -> Section:
 
 
 def scale(figure: Figures) -> list[str]:
-    def cell(name: str, form: str, key: str = "value") -> str:
-        return form.format(figure(name, key)) if figure.has(name) else "not measured"
-
-    measured = (figure("push_cpu_tls") + figure("broadcast_cpu_tls")) / 2
-    figure.machines.clear()
-    figure.has_outdated = False
-    return ["## What to expect at 8 B and 70 B",
+    return ["## What to expect at 8 B",
             "**These figures come from a scale model, and no GPU ran.** The scale model runs the real syncers and the "
             "real learner library with far fewer parameters. It slows each transfer and each write to disk by the "
             "same factor, so they take as long as they would at full size. Merging and the learners' arithmetic are "
             "not slowed. The syncers have the shards, cores and memory that the operator chooses, and a learner has "
             "eight cores.",
-            "The job sets `training.stage: pretraining`, and shortens the warm-up to 60 steps. After the warm-up, the "
-            "8 B job grows from 4 to 16 learners, four at a time; the 70 B job has eight throughout. "
-            "Then one learner is killed and replaced. Figures are means of three runs.",
-            table(["Scale model", "8 B, steps of 1 s", "70 B, steps of 5 s"], (
-                [label, *(cell(f"{name}_{size}", form) for size in ("8b", "70b"))] for label, name, form in (
+            "The model assumes that TLS costs a thread 2.0 s/GB, and rank 0's transfers over Gloo 0.43 s/GB. It limits "
+            "a connection to 5 Gbit/s, as EC2 does, and a syncer's volume to 125 MB/s.",
+            "The job sets `training.stage: pretraining`, and shortens the warm-up to 60 steps. After the warm-up, it "
+            "grows from 4 to 16 learners, four at a time. Then one learner is killed and replaced. The first four rows "
+            "are means of three runs.",
+            table(["8 B parameters, steps of 1 s", "Result"], (
+                [label, form.format(figure(f"{name}_8b"))] for label, name, form in (
                     ("Time until a new learner's first push is merged", "join", "{:.0f} s"),
                     ("Steps between two merges of a fragment, for the worst learner and period of 72 steps or more",
                      "fleet_interval", "{:.1f}"),
                     ("Merged share, on the worst shard", "merged", "{:.3f}"),
+                    ("The fewest bits per parameter after the warm-up", "bits", "{:.2g}"),
                     ("Cores that all syncers request", "syncer_cores", "{:.1f}"),
                     ("The syncers' [price](#what-the-syncers-cost), relative to the GPUs'", "syncer_cost", "{:.3f}"),
-                    ("The fewest bits per parameter after the warm-up", "bits", "{:.2g}")))),
-            table(["Cost per byte", "In the model", "Measured"], [
-                ["TLS, per thread", "2.0 s/GB", f"2.1 on a learner and 2.6 on a syncer in a profile; {measured:.1f} as "
-                 "the mean of [sending and receiving](#what-the-overhead-is)"],
-                ["A connection", "5 Gbit/s", "Not measured: EC2's limit"],
-                ["Rank 0's transfers over Gloo", "0.43 s/GB", "0.43 in a profile"],
-                ["A syncer's volume", "125 MB/s", "Not measured: the rate is an assumption"]]),
-            table(["Figure", "Result"], [
-                ["Storing optimizer state on four shards, in the model", cell("state_store_rate", "{:.0f} MB/s")],
-                ["The same, relative to the sum of the volumes' rates", cell("state_store_rate", "{:.2f}", "ratio")],
-                ["The exchange's kernels per step on the busiest rank", cell("kernels_8b", "{:.0f}")],
-                ["These kernels' memory traffic per exchanged parameter", cell("device_bytes_8b", "{:.0f} bytes")]]),
+                    ("The exchange's kernels per step on the busiest rank", "kernels", "{:.0f}"),
+                    ("These kernels' memory traffic per exchanged parameter", "device_bytes", "{:.0f} bytes")))),
             "The kernels are PyTorch operators. They were counted once on PyTorch's meta device, for Llama's 8 B "
-            "shapes on eight ranks, with 24 fragments, an interval of 16 and 4 bits. The rate of storing optimizer "
-            "state leaves out the time to read that state from the GPUs. "
-            + (figure.source("scale") if figure.machines else 'Command: `make bench ONLY="scale"`.')]
+            "shapes on eight ranks, with 24 fragments, an interval of 16 and 4 bits. " + figure.source("scale")]
 
 
 def bill_share(figure: Figures, gpus: int) -> str:
@@ -422,36 +376,6 @@ def bill(figure: Figures) -> list[str]:
             "The assumed hourly prices are $2.25 for a GPU, $0.033 for a core and $0.00375 for a GiB of memory; a GiB "
             "of disk costs $0.08 a month. The bill leaves out [traffic between zones](capacity-planning.md#zones). "
             "Both rows assume steps of 1 s; slower steps need fewer syncers. " + figure.source("scale")]
-
-
-def regions(figure: Figures) -> list[str]:
-    def throughput(name: str) -> str:
-        return f"{figure(name):,.0f} Mbit/s; {figure(name, 'ratio'):.2f} of iperf3 with eight streams"
-
-    return ["## What a site costs",
-            "Four learners at one site share a relay, 100 ms from their job's syncer. TCP has Linux's default "
-            "settings, and packets of 9,000 bytes. For the loss, the learners train the text model for 400 steps. For "
-            "the other rows they sleep instead of computing, and the job has no sync warm-up. The model then has "
-            "100 M parameters, but 3 M in the rows on *copies* and 2 M in the row on a killed relay.",
-            "*Copies* is the site's traffic divided by that of a single learner, so 1 is ideal. Where a row has one "
-            "such figure, it is for the worse direction. Loss and downloads are means of three runs, and copies are "
-            "means of two.",
-            table(["Figure", "Result"], [
-                ["Copies up; down", f"{figure('site_copies_up'):.2f}; {figure('site_copies_down'):.2f}"],
-                *([f"Copies {case}", f"{figure(f'site_copies_{name}'):.2f}"] for name, case in (
-                    ("machines", "with the learners on four machines"),
-                    ("buffers", "with model buffers in 4 of 24 fragments"),
-                    ("congested", "500 steps after the link was congested"))),
-                ["Model downloads over the link when a learner is replaced", f"{figure('site_rejoin_copies'):.2f}"],
-                ["Downloading the model", throughput("far_throughput")],
-                ["The same with 0.01 % packet loss", throughput("far_throughput_lossy")],
-                ["The same at 400 ms, without loss", throughput("far_throughput_long")],
-                ["Final loss", f"{figure('site_loss'):.3f} of that with local learners"],
-                ["Merged share, with the relay killed every 20 rounds", percent(figure("site_merged_relay_kills"), 1)],
-                ["The relay's peak memory", f"{figure('relay_bytes_per_parameter'):.1f} bytes per parameter"]]),
-            "At 100 ms, the download lasts eight seconds. Three of them go to opening connections and to TCP's slow "
-            "start. After that, the test machine's two cores limit the rate, since they also copy the model into each "
-            "learner's memory. " + figure.source("regions")]
 
 
 def autoscaling(figure: Figures) -> list[str]:
@@ -482,6 +406,9 @@ def autoscaling(figure: Figures) -> list[str]:
             table(["Learner", "GPU hours trained, relative to the baseline"], [
                 [name, percent(figure(f"shared_hours_{shape}"), 1)]
                 for name, shape in (("One GPU", "gpu"), ("One node", "node"), ("Two nodes", "two_nodes"))]),
+            f"With Dynamic Resource Allocation, the job trains {percent(figure('dra_hours'), 1)} of the GPU hours that "
+            f"it trains without. Another team's pod then waits at most {figure('dra_wait'):.0f} s for its devices, with "
+            "a grace period of 15 s.",
             figure.source("autoscale"),
             "## How jobs share a cluster",
             "Three equal jobs start an hour apart on that cluster, with a model of the Kubernetes scheduler. Each of "
@@ -582,7 +509,7 @@ def generate(root: pathlib.Path) -> dict[str, str]:
     for section in sections:
         page += [f"## {section.title}", section.headline.partition("** ")[2],
                  *([image(section, "results")] if section.bars else []), *section.blocks]
-    page += [*scale(figure), *bill(figure), *traffic(figure), *syncer(figure), *regions(figure), *autoscaling(figure)]
+    page += [*scale(figure), *bill(figure), *traffic(figure), *syncer(figure), *autoscaling(figure)]
     bullets = [wrapped(f"- {text}", "  ") for text in readme_results(figure, root / "tests/experiment/results.json")]
     block = "\n".join(["", *bullets, "", ""])
     readme, count = README_BLOCK.subn(lambda _: block, (root / "README.md").read_text(encoding="utf-8"))
