@@ -407,8 +407,8 @@ def autoscaling(figure: Figures) -> list[str]:
                 [name, percent(figure(f"shared_hours_{shape}"), 1)]
                 for name, shape in (("One GPU", "gpu"), ("One node", "node"), ("Two nodes", "two_nodes"))]),
             f"With Dynamic Resource Allocation, the job trains {percent(figure('dra_hours'), 1)} of the GPU hours that "
-            f"it trains without. Another team's pod then waits at most {figure('dra_wait'):.0f} s for its devices, with "
-            "a grace period of 15 s.",
+            f"it trains without. Another team's pod then waits at most {figure('dra_wait'):.0f} s for its devices, "
+            "with a grace period of 15 s.",
             figure.source("autoscale"),
             "## How jobs share a cluster",
             "Three equal jobs start an hour apart on that cluster, with a model of the Kubernetes scheduler. Each of "
