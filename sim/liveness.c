@@ -53,7 +53,8 @@ void sim_liveness_on_apply(struct sim_world *world, uint32_t n, uint32_t fragmen
     const struct dl_sync_spec *sync = &world->config.spec->sync;
     uint32_t shards = world->config.spec->syncer.shards;
     uint64_t newest = world->syncers[fragment % shards].making[fragment / shards].version;
-    uint64_t staleness = sync->mode == DL_SYNC_SYNCHRONOUS ? 0 : sync->merge.staleness_max; /* It keeps no late push. */
+    /* A synchronous learner keeps no late push, so any outdated version is too stale. */
+    uint64_t staleness = sync->mode == DL_SYNC_SYNCHRONOUS ? 0 : sync->merge.staleness_max;
     if (!dl_sync_is_adaptive(sync) && version + staleness < newest) {
         mark_moving(world, n, fragment);
     }

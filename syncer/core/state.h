@@ -20,7 +20,7 @@ struct sy_influence { /* Running means; see influence.h. */
     double weight_share;
     double kept; /* The share of its pushes' effect that the guard leaves, over so many `pushes`. */
     uint32_t pushes;
-    uint32_t fresh_pushes; /* Those that were left out, because it had started with a fresh optimizer. */
+    uint32_t fresh_pushes; /* The first pushes of a fresh optimizer, which `kept` leaves out. */
     bool is_held_back, is_logged;
     bool is_absent; /* It did not train at the last merge. */
 };
