@@ -378,11 +378,12 @@ class Release:
 
 
 def main(*scenarios):
-    """Runs the scenarios of a test program; those named as arguments, else all. The last line says what held."""
+    """Runs the scenarios of a test program; those named as arguments or in CASE, else all.
+    The last line says what held."""
     parser = argparse.ArgumentParser()
     parser.add_argument("--build", help="as all tests take it; here the images say what is tested")
     parser.add_argument("scenarios", nargs="*")
-    names = parser.parse_args().scenarios
+    names = parser.parse_args().scenarios or os.environ.get("CASE", "").split()
     wanted = [scenario for scenario in scenarios if not names or scenario.__name__ in names]
     if not wanted:
         sys.exit(f"no such scenario; there are: {', '.join(s.__name__ for s in scenarios)}")
