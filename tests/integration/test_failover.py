@@ -154,7 +154,11 @@ def test_a_replacement_continues_and_the_old_syncer_is_fenced(build: str) -> Non
         last = job.train()
         check_weights_carried_over(job, before)
         trained = sum(one["tokens"] for one in last["learners"])
-        check(abs(last["tokens"] - trained) <= 0.02 * trained, f"{last['tokens']} of {trained} tokens are counted")
+        # If the failover takes long, the guard may clip the long push after it. What it clips is trained again.
+        clipped = query(job.volume, "SELECT max(tokens) FROM "
+                                    "(SELECT sum(tokens * trimmed) AS tokens FROM participants GROUP BY fragment)")
+        check(0.98 * trained - clipped <= last["tokens"] <= 1.02 * trained,
+              f"{last['tokens']} of {trained} tokens are counted, and {clipped:.0f} were clipped")
         check("data lost" not in e.log("syncer-0"), "a learner lost its data")
         e.stop_job()
         for name in ("learner-0", "learner-1", "syncer-0", "syncer-1"):
