@@ -120,6 +120,9 @@ AVERAGES = {
     "dict": lambda model: (own := copy.deepcopy(model.state_dict()), lambda: zip(own.values(), tensors_of(model))),
     "sorted": lambda model: (own := dict(sorted(copy.deepcopy(model.state_dict()).items())),
                              lambda: ((own[name], one) for name, one in model.state_dict().items())),
+    "flat": lambda model: (own := torch.nn.utils.parameters_to_vector(model.parameters()).detach(),
+                           lambda: ((part.view_as(one), one.data) for part, one in zip(
+                               own.split([one.numel() for one in model.parameters()]), model.parameters()))),
     "scattered": lambda model: (own := [types.SimpleNamespace(value=one.data.clone()) for one in model.parameters()],
                                 lambda: zip((one.value for one in own), (one.data for one in model.parameters())))}
 
@@ -162,7 +165,8 @@ def averaging_script(kind, has_reference, dies_at=None):
 def test_a_moving_average_does_not_start_over(build):
     """The learner restarts at 90 % of the budget. A frozen copy beside the average must stay as it is."""
     for kind, has_reference, ranks in (("module", False, 1), ("module", True, 1), ("list", True, 1), ("dict", False, 1),
-                                       ("sorted", True, 1), ("module", True, 2), ("scattered", False, 1)):
+                                       ("sorted", True, 1), ("flat", False, 1), ("flat", True, 1), ("module", True, 2),
+                                       ("scattered", False, 1)):
         script = functools.partial(averaging_script, kind, has_reference)
         with Job(build, 100 * ranks, learners=1, **LOSSLESS) as job:
             check(job.train(functools.partial(script, 90), "first", ranks)[0] < 0.2, "the first average was changed")
@@ -173,6 +177,30 @@ def test_a_moving_average_does_not_start_over(build):
                 check(job.train(functools.partial(script, 0), "idle")[0] == 1, f"{kind}: no reset without a step")
             average, reference = job.train(script, "second", ranks)
             check(average > 0.5 and abs(reference) < 1e-6, f"{kind}, {ranks} ranks: {average}, {reference}")
+
+
+def test_vectors_that_are_no_average_are_left_alone(build):
+    """The script logs its distance from the initial weights and from the last step's, and mirrors its weights."""
+    def script(dies_at=None):
+        def vector():
+            return torch.nn.utils.parameters_to_vector(model.parameters()).detach()
+
+        model = linear()
+        initial, last, mirror, optimizer = vector(), vector(), vector(), torch.optim.SGD(model.parameters(), 0.01)
+        values = initial.tolist()
+        with diloco.Learner(model, data=False, optimizer=optimizer) as learner:
+            while not learner.ended:
+                take_step(model, optimizer)
+                mirror.copy_(vector())
+                learner.step(1)
+                last = vector() if learner.steps % 20 == 0 else last
+                if learner.steps == dies_at:
+                    signal.raise_signal(signal.SIGTERM)
+        return initial.tolist() == values
+
+    with Job(build, 100, learners=1, **LOSSLESS) as job:
+        check(job.train(functools.partial(script, 50), "first") and job.train(script, "second"), "a vector has changed")
+        check("average" not in job.log("second.0"), job.log("second.0"))
 
 
 class Counting(torch.optim.Optimizer):
@@ -212,4 +240,5 @@ def test_any_value_in_a_group_reaches_a_joiner_with_its_type(build):
 if __name__ == "__main__":
     main([test_a_stop_ends_the_script_before_it_saves, test_a_lower_budget_finishes_a_stopped_job,
           test_a_second_learner_after_the_end_is_refused_at_once, test_weights_outside_the_model_are_refused,
-          test_a_moving_average_does_not_start_over, test_any_value_in_a_group_reaches_a_joiner_with_its_type])
+          test_a_moving_average_does_not_start_over, test_vectors_that_are_no_average_are_left_alone,
+          test_any_value_in_a_group_reaches_a_joiner_with_its_type])

@@ -3,7 +3,8 @@
 In a process that joins a job under way, such an average holds the script's initial weights. So it is reset to the
 job's. A frozen reference model looks the same at first, so a copy counts as an average only once it has moved towards
 the weights, here or in an earlier learner. A copy that an earlier learner has dropped during training counts too, since
-a script that keeps its best weights replaces the copy with a better one.
+a script that keeps its best weights replaces the copy with a better one. A copy that is flattened into one vector
+counts only if it trails the weights, because scripts also make such vectors to log distances, and as master weights.
 
 Once training has ended, a new process cannot rebuild such a copy, and would save a wrong one over its predecessor's."""
 from __future__ import annotations
@@ -51,6 +52,11 @@ def _address(tensor: torch.Tensor) -> int:
     return int(local(tensor.detach()).data_ptr())
 
 
+def _parameter_orders(module: torch.nn.Module) -> Iterator[list[torch.Tensor]]:
+    yield list(module.parameters())
+    yield [parameter for parameter in module.parameters() if parameter.requires_grad]
+
+
 def _orders(module: torch.nn.Module) -> Iterator[list[torch.Tensor]]:
     """Yield the ways in which averages list a module's tensors. The first is that of a state dict, whose own method
     may be a collective."""
@@ -58,8 +64,7 @@ def _orders(module: torch.nn.Module) -> Iterator[list[torch.Tensor]]:
         yield [tensor for part in module.modules()
                for name, tensor in (*part.named_parameters(recurse=False), *part.named_buffers(recurse=False))
                if has_all_buffers or pytorch.own_buffers(part).get(name, True)]
-    yield list(module.parameters())
-    yield [parameter for parameter in module.parameters() if parameter.requires_grad]
+    yield from _parameter_orders(module)
 
 
 def _holders(aliases: list[torch.Tensor], names: list[str]) -> Iterator[list[Any]]:
@@ -95,16 +100,29 @@ class StrayCopies:
         if first is None:
             return
         self._first, self._initial = first, _sample(first)
-        others = self._others()
+        self._vectors: dict[tuple[int, ...], list[torch.Tensor]] = {  # What a flattened copy of each shape holds.
+            (sum(one.numel() for one in order),): order for order in _parameter_orders(model)
+            if len(order) > 1 and any(one is first for one in order) and not hasattr(first, "to_local")}
+        others = self._others(first.shape, *self._vectors)
         self._from_start = list(map(weakref.ref, others))
-        self._copies = [weakref.ref(one) for one in others if _sample(one).equal(self._initial)]
+        self._copies = [weakref.ref(one) for one in others if self._sample_of(one).equal(self._initial)]
 
-    def _others(self) -> list[torch.Tensor]:
-        """Return the unknown tensors that have the shape of the first parameter."""
+    def _split(self, copy: torch.Tensor) -> _Pairs:
+        """Return the parts of a flattened copy, or nothing for any other."""
+        if not (order := self._vectors.get(copy.shape)):
+            return []
+        parts = copy.detach().split([one.numel() for one in order])
+        return [(part.view(one.shape), one) for part, one in zip(parts, order)]
+
+    def _sample_of(self, copy: torch.Tensor) -> torch.Tensor:
+        return _sample(next((part for part, own in self._split(copy) if own is self._first), copy))
+
+    def _others(self, *shapes: tuple[int, ...]) -> list[torch.Tensor]:
+        """Return the unknown tensors that have one of these shapes."""
         addresses = {_address(one) for one in self._known() if isinstance(one, torch.Tensor) and _is_readable(one)}
         return [one for one in objects.instances(torch.Tensor)
                 if hasattr(one, "to_local") == hasattr(self._first, "to_local") and _is_readable(one)
-                and one.shape == self._first.shape and _address(one) not in addresses]
+                and one.shape in shapes and _address(one) not in addresses]
 
     def capture(self, _is_late: bool) -> int:
         dropped = sum(reference() is None for reference in self._seen or ())
@@ -119,7 +137,7 @@ class StrayCopies:
         if self._from_start is None:
             return
         earlier = {id(reference()) for reference in self._from_start}
-        made = [one for one in self._others() if id(one) not in earlier]
+        made = [one for one in self._others(self._first.shape) if id(one) not in earlier]
         self._ends_with_copy = bool(made and self._pairs(made))
 
     def capture_end(self, _is_late: bool) -> bool:
@@ -147,14 +165,15 @@ class StrayCopies:
         Raises:
             Refused: If an average has started over, and its other tensors cannot be found."""
         if self._seen is None:
-            self._seen = [weakref.ref(aliases[0]) for aliases in self._living()]
+            self._seen = [weakref.ref(aliases[0]) for aliases in self._living() if not self._split(aliases[0])]
         for aliases in self._living():
-            if not (moved := _sample(aliases[0]) - self._initial).any():
+            if not (moved := self._sample_of(aliases[0]) - self._initial).any():
                 continue
-            self.is_lost = self._is_under_way
             trained = _sample(self._first) - self._initial
-            if moved @ trained > _COSINE_MIN * moved.norm() * trained.norm():
-                self._adopt(aliases, share=float(moved.norm() / trained.norm()))
+            share, is_flat = float(moved.norm() / trained.norm()), bool(self._split(aliases[0]))
+            self.is_lost |= self._is_under_way and not is_flat
+            if moved @ trained > _COSINE_MIN * moved.norm() * trained.norm() and not (is_flat and share > _COSINE_MIN):
+                self._adopt(aliases, share)
 
     def _living(self) -> list[list[torch.Tensor]]:
         """Return each copy as the tensors that share its memory, such as a parameter and its entry in a state dict."""
@@ -172,7 +191,7 @@ class StrayCopies:
         self.is_lost = self._is_under_way
         if not self._is_under_way or share > _COSINE_MIN:
             return
-        if not (pairs := self._pairs(aliases)):
+        if not (pairs := self._split(aliases[0]) or self._pairs(aliases)):
             raise Refused(_STARTED_OVER)
         for average, own in pairs:
             local(average.detach()).copy_(local(own.detach()))
