@@ -48,9 +48,9 @@ class Page(contextlib.ExitStack):
     def blocks(self, language):
         return re.findall(rf"(?ms)^```{language}\n(.*?)^```$", self.text)
 
-    def run(self, start, detach_at=None, alternative=None, options=""):
+    def run(self, start, detach_at=None, alternatives=(), options=""):
         """Runs the next command, which begins with `start`. Presses Ctrl-C once its output matches `detach_at`.
-        `alternative` is a text that the page says the command may print instead. `options` are appended to the
+        `alternatives` are texts that the page says the command may print instead. `options` are appended to the
         command, where they override the page's."""
         command, *shown = self.steps.pop(0)
         check(command.startswith(start) and ("^C" in shown) == bool(detach_at), f"the page's next step is {command}")
@@ -70,8 +70,8 @@ class Page(contextlib.ExitStack):
             print(f"$ {command}\n{output.read_text()}", flush=True)
         check(process.returncode == (5 if detach_at else 0), f"{command}: exit status {process.returncode}")
         printed = [shape(line) for line in output.read_text().splitlines()]
-        check(not alternative or f"`{alternative}`" in self.text, f"the page does not mention `{alternative}`")
-        if not alternative or alternative not in output.read_text():
+        check(all(f"`{text}`" in self.text for text in alternatives), f"the page does not mention {alternatives}")
+        if not any(text in output.read_text() for text in alternatives):
             self.missing += [line for line in shown if line not in ("...", "^C") and shape(line) not in printed]
         return output.read_text()
 
