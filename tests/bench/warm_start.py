@@ -23,7 +23,8 @@ def die_with_parent():
 
 
 def command(path, seconds, *arguments):
-    return [sys.executable, "-IS", os.path.abspath(__file__), *map(str, (path, seconds, *arguments))]
+    """The stand-in takes the system's Python, because conda's 3.12 has no os.pidfd_open."""
+    return ["/usr/bin/python3", "-IS", os.path.abspath(__file__), *map(str, (path, seconds, *arguments))]
 
 
 def serve(path, main):
