@@ -15,7 +15,7 @@ import pathlib
 import re
 import sys
 import textwrap
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from figures import releases
@@ -29,24 +29,18 @@ METHODS = {"decoupled_64": "Decoupled DiLoCo, 64 learners", "decoupled_16": "Dec
            "data_parallel_1": "Data-parallel"}
 SYSTEMS = {"ours": "Decoupled DiLoCo", "ddp": "DDP with restarts", "hsdp": "torchft 0.2.0, HSDP",
            "diloco": "torchft 0.2.0, DiLoCo"}
-TRACES = ("trickle", "zonal", "regions")
-FAIREST = "regions_40g"  # torchft sends float32 here. With links four times as fast, it fares as it would at 8 bits.
+REGIONS = "regions_40g"  # torchft sends float32 here. With links four times as fast, it fares as it would at 8 bits.
+PLACES = {"trickle": "One zone", REGIONS: "Three regions"}
 SCALE_LINK = "#what-to-expect-at-8-b"
-VARIANTS = {"": "", "_notice": ", with notice", "_40g": ", 40 Gbit/s"}
-LINKS = {  # A row of bench_links.py: the run, its links, and its seeds.
-    "small_two_175k": ("68 k, 600 steps of 0.15 s", "two at 175 kbit/s", 3),
+LINKS = {  # A row of bench_links.py: its steps, its links, and its seeds.
+    "small_two_175k": ("600", "two at 175 kbit/s", 3),
     "small_four_700k": ("", "four at 700 kbit/s", 3),
     "small_four_175k": ("", "four at 175 kbit/s", 3),
     "drop": ("", "four that drop from 1,750 to 175 kbit/s", 1),
     "asymmetric": ("", "four at 175 kbit/s up, 1,750 down", 1),
     "lossy": ("", "four at 700 kbit/s, 1 % packet loss", 1),
     "minority_44k": ("", "two at 44 kbit/s", 1),
-    "narrow_49k": ("68 k, 1,600 steps of 0.15 s", "four at 49 kbit/s", 3),
-    "narrow_22k": ("", "four at 22 kbit/s", 1),
-    "cut": ("", "two at 700 kbit/s, cut for half of the run", 1),
-    "large_two_100m": ("6.5 M, 150 steps of 0.5 s", "two at 100 Mbit/s", 1),
-    "large_two_20m": ("", "two at 20 Mbit/s", 1),
-    "large_two_5m": ("", "two at 5 Mbit/s", 1),
+    "narrow_49k": ("1,600", "four at 49 kbit/s", 3),
 }
 LOSS_ROWS = ("default", "default_m8", "default_m16", "default_m32", "default_large", "default_long", "default_10k",
              "long_m16", "5m", "low_traffic", "faults", "sgd", "early_finish", "fresh_head", "resnet_sgd",
@@ -122,48 +116,35 @@ def failures(figure: Figures) -> Section:
 
 def preemptions(figure: Figures, simulated: Section) -> Section:
     def spread(name: str) -> str:
-        if not figure.has(name):
-            return ""
         return f"{figure(name):.2f} ({figure(name, 'min'):.2f} to {figure(name, 'max'):.2f})"
 
     def kept(system: str, case: str) -> str:
         return f"preempt_kept_{case}" if system == "ours" else f"preempt_kept_{system}_{case}"
 
-    def by_case(name: Callable[[str, str], str], systems: Sequence[str]) -> Iterable[list[str]]:
-        rows = ([trace + label, *(spread(name(system, trace + suffix)) for system in systems)]
-                for suffix, label in VARIANTS.items() for trace in TRACES)
-        return (row for row in rows if any(row[1:]))
-
-    is_delayed = all(figure.has(f"preempt_traffic_diloco_regions{suffix}") for suffix in VARIANTS)
-    lost = [f"{figure(name, 'max'):.1f} steps on {trace}" for trace in TRACES
-            if figure.has(name := f"preempt_lost_steps_{trace}_notice")]
     return Section(
         "preemptions", simulated.title,
-        "**Preemptions.** We emulated preemptions in three regions, with links of 40 Gbit/s, and trained a small "
-        f"model. With this project, {percent(figure(kept('ours', FAIREST)))} of the work that the available machines "
-        f"could do reached the model. With torchft's DiLoCo, {percent(figure(kept('diloco', FAIREST)))} did. This "
-        "is the fairest of the comparisons below: torchft sends float32 in our test, and the faster links make up for "
-        "its 8-bit mode, which needs GPUs.",
+        "**Preemptions.** We emulated preemptions in three regions, and trained a small "
+        f"model. With this project, {percent(figure(kept('ours', REGIONS)))} of the work that the available machines "
+        f"could do reached the model. With torchft's DiLoCo, {percent(figure(kept('diloco', REGIONS)))} did.",
         "Percent of the available work that reaches the model",
-        [(f"{place}: {label}", 100 * figure(kept(system, trace)), system == "ours")
-         for trace, place in (("trickle", "One zone"), (FAIREST, "Three regions, 40 Gbit/s"))
-         for system, label in SYSTEMS.items()],
+        [(f"{place}: {label}", 100 * figure(kept(system, case)), system == "ours")
+         for case, place in PLACES.items() for system, label in SYSTEMS.items()],
         ["Six machines replay two hours of [spot traces](../tests/bench/README.md#preemptions), which record when a "
          "cloud took machines away and gave them back. Each machine runs one learner with default settings. The model "
-         "is small, but its steps, starts and transfers are slowed to those of 8 B parameters. A lost machine simply "
-         "stops answering, except in the rows *with notice*, where it gets a warning two minutes before.",
-         "In the trace *trickle*, a few machines are lost at a time. In *zonal*, most are lost together, "
-         "and *regions* has three such zones. *Kept work* is the number of steps that end up in the model, divided by "
-         "the steps that the available machines could have taken. HSDP is PyTorch's hybrid sharded data parallelism. "
-         "Each cell is the mean (range) of three seeds. Regions are 100 ms apart"
-         + ("." if is_delayed else ", except for the other systems in the rows with notice or 40 Gbit/s."),
-         f"A new learner of ours takes at least {figure('preempt_join_seconds'):.0f} s to join, about as long as in "
-         f"the [scale model]({SCALE_LINK})."
-         + (f" With notice, our worst run lost {', '.join(lost)}." if lost else ""),
-         table(["Kept work", *SYSTEMS.values()], by_case(kept, list(SYSTEMS))),
-         f"Between the regions we move {spread('preempt_traffic_ours_regions')} TB an hour, and torchft's DiLoCo "
-         f"{spread('preempt_traffic_diloco_regions')}, scaled to 8 B parameters. That includes joins and all headers. "
-         "torchft's 8-bit mode would send a quarter of torchft's figure. "
+         "is small, but its steps, starts and transfers are slowed to those of 8 B parameters. A lost machine gets no "
+         f"notice, and simply stops answering. A new learner of ours takes at least "
+         f"{figure('preempt_join_seconds'):.0f} s to join, about as long as in the [scale model]({SCALE_LINK}).",
+         "In one zone, a few machines are lost at a time. In the three regions, most machines of a region are lost "
+         "together. The regions are 100 ms apart, and have links of 40 Gbit/s. Those links are fast because torchft "
+         "sends float32 in our test: its 8-bit mode needs GPUs.",
+         "*Kept work* is the number of steps that end up in the model, divided by the steps that the available "
+         "machines could have taken. HSDP is PyTorch's hybrid sharded data parallelism. Each cell is the mean (range) "
+         "of three seeds.",
+         table(["Kept work", *SYSTEMS.values()],
+               ([place, *(spread(kept(system, case)) for system in SYSTEMS)] for case, place in PLACES.items())),
+         f"Between the regions we move {spread(f'preempt_traffic_ours_{REGIONS}')} TB an hour, and torchft's DiLoCo "
+         f"{spread(f'preempt_traffic_diloco_{REGIONS}')}, scaled to 8 B parameters. That includes joins and all "
+         "headers. torchft's 8-bit mode would send a quarter of torchft's figure. "
          "Our learners connect directly, without a [relay](network-reference.md#the-relay).",
          figure.source("elastic"),
          "### At scale, and other failures", simulated.headline.partition("** ")[2],
@@ -198,29 +179,19 @@ def bandwidth(figure: Figures) -> Section:
         saving = f"{figure(f'links_{name}_whole_saving'):.0f}" if figure.has(f"links_{name}_whole_saving") else ""
         return [*LINKS[name], f"{round(100 * merged, 1):g} %", f"{pace:.2f}", f"{loss_ratio:.3f}", saving]
 
-    ours, torchft, ddp = (figure(f"links_seconds_{name}") for name in ("diloco", "torchft", "ddp"))
     return Section(
         "bandwidth", "What bandwidth a job needs",
-        f"**Slow links.** At an emulated 700 kbit/s, a small model reached the same loss "
-        f"{figure('links_speedup_ddp'):.0f} times sooner than with DDP in bf16.",
-        "Seconds until four learners at 700 kbit/s reach DDP's loss",
-        [("Decoupled DiLoCo", ours, True), ("torchft 0.2.0, streaming DiLoCo in float32", torchft, False),
-         ("PyTorch DDP, bf16 all-reduce over Gloo", ddp, False)],
-        ["The model has 87 k parameters. "
-         "Each method in the plot ran once, with steps of 0.15 s; torchft got the best of ten settings. The target is "
-         "DDP's validation loss after 200 steps.",
-         "In the table, four learners train without `sync` settings. Round trips take 24 ms, or 80 ms for the larger "
-         "model. The learners sleep to lengthen their steps to the stated time. *Merged* is the worst learner's merged "
-         "share. *Pace* is the slowest learner's steps per second, and *Loss* the final loss, both relative to a run "
-         "with unlimited links. The traffic saving is that of the whole run, with headers. "
-         "[Train across sites](sites.md) has the rule for other sizes.",
-         table(["Parameters and run", "Links", "Seeds", "Merged", "Pace", "Loss", "Traffic saving"], map(cells, LINKS)),
+        "**Slow links.** Four learners train a model of 68 k parameters without `sync` settings, behind emulated links "
+        "with round trips of 24 ms. The learners sleep to lengthen their steps to 0.15 s.",
+        "", [],
+        ["*Merged* is the worst learner's merged share. *Pace* is the slowest learner's steps per second, and *Loss* "
+         "the final loss, both relative to a run with unlimited links. The traffic saving is that of the whole run, "
+         "with headers. [Train across sites](sites.md) has the rule for other sizes.",
+         table(["Steps", "Links", "Seeds", "Merged", "Pace", "Loss", "Traffic saving"], map(cells, LINKS)),
          "The loss varies by about 1 % from seed to seed. A ratio below 1 probably arises because slow learners join "
          "late, so that the fast ones take more of the steps. At 44 kbit/s, the slow learners need most of the run to "
          "join. Their last interval, which is never merged, is then a large part of their work. "
-         "The runs of 1,600 steps filled both "
-         f"cores: the unlimited job took {1 / figure('links_long_pace'):.2f} s per step, which favors the slow links "
-         "a little. " + figure.source("links")])
+         + figure.source("links")])
 
 
 def traffic(figure: Figures) -> list[str]:
@@ -262,8 +233,6 @@ def syncer(figure: Figures) -> list[str]:
         table(["Syncer of 1 B parameters", "Without TLS", "With TLS"],
               ([label, *(f"{figure(f'syncer_{name}{tls}'):{form}}" for tls in ("", "_tls"))]
                for label, name, form in rows)),
-        f"The first column ran on {figure('syncer_cores_per_billion', 'machine')}, and the second on "
-        f"{figure('syncer_cores_per_billion_tls', 'machine')}. Compare times only on the same machine.",
         *sizing(figure), *cost(figure)]
 
 
@@ -488,7 +457,8 @@ def readme_results(figure: Figures, experiments: pathlib.Path) -> list[str]:
         f"training, and a short fine-tuning of distilgpt2 ends {gap(rows['full_finetune'])} it. Other tasks end "
         f"between {gap(best)} and {gap(worst)} it.",
         "**[Preemptions](docs/results.md#what-preemptions-cost).** On six emulated spot machines in three regions, "
-        f"the share of the work that reaches the model is {kept(FAIREST)} with torchft 0.2.0.",
+        f"the share of the work that reaches the model is {kept(REGIONS)} with torchft 0.2.0. In one zone, "
+        f"it is {kept('trickle')}.",
         "**[Cost](docs/results.md#what-the-syncers-cost).** At 7 B parameters, the syncers are calculated to be "
         f"{bill_share(figure, 1)} of the bill if each learner has one GPU, and {bill_share(figure, 8)} if each has "
         "eight."]
