@@ -196,11 +196,12 @@ def test_vectors_that_are_no_average_are_left_alone(build):
                 last = vector() if learner.steps % 20 == 0 else last
                 if learner.steps == dies_at:
                     signal.raise_signal(signal.SIGTERM)
-        return initial.tolist() == values
+        return initial.tolist() == values, learner._state.registry.lost
 
     with Job(build, 100, learners=1, **LOSSLESS) as job:
-        check(job.train(functools.partial(script, 50), "first") and job.train(script, "second"), "a vector has changed")
-        check("average" not in job.log("second.0"), job.log("second.0"))
+        for uid, dies_at in (("first", 50), ("second", None)):
+            is_unchanged, lost = job.train(functools.partial(script, dies_at), uid)
+            check(is_unchanged and not lost, f"{uid}: unchanged: {is_unchanged}; reported as lost: {lost}")
 
 
 class Counting(torch.optim.Optimizer):
