@@ -179,6 +179,18 @@ def test_a_moving_average_does_not_start_over(build):
             check(average > 0.5 and abs(reference) < 1e-6, f"{kind}, {ranks} ranks: {average}, {reference}")
 
 
+def test_a_flat_vector_does_not_hide_an_average_of_another_form(build):
+    """The learner restarts, and the script may save its average before it takes a step."""
+    def script(dies_at):
+        _initial = torch.nn.utils.parameters_to_vector(
+            torch.nn.Sequential(linear(), torch.nn.BatchNorm1d(8)).parameters()).detach()
+        return averaging_script("module", False, dies_at)
+
+    with Job(build, 100, learners=1, **LOSSLESS) as job:
+        job.train(functools.partial(script, 90), "first")
+        check(job.train(functools.partial(script, 0), "idle")[0] == 1, "no reset without a step")
+
+
 def test_vectors_that_are_no_average_are_left_alone(build):
     """The script logs its distance from the initial weights and from the last step's, and mirrors its weights."""
     def script(dies_at=None):
@@ -242,4 +254,5 @@ if __name__ == "__main__":
     main([test_a_stop_ends_the_script_before_it_saves, test_a_lower_budget_finishes_a_stopped_job,
           test_a_second_learner_after_the_end_is_refused_at_once, test_weights_outside_the_model_are_refused,
           test_a_moving_average_does_not_start_over, test_vectors_that_are_no_average_are_left_alone,
+          test_a_flat_vector_does_not_hide_an_average_of_another_form,
           test_any_value_in_a_group_reaches_a_joiner_with_its_type])

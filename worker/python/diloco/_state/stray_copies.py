@@ -91,6 +91,7 @@ class StrayCopies:
                  known: Callable[[], list[torch.Tensor]]) -> None:
         self._model, self.is_lost, self._is_under_way = model, False, False
         self._averages = self._earlier_averages = 0
+        self._flat_averages = self._earlier_flat_averages = 0  # Those of them that are one vector.
         self._known = lambda: [*parameters, *known()]
         self._ends_with_copy = self._ended_with_copy = False  # This process, and the one that saved the state.
         self._from_start: list[weakref.ref[torch.Tensor]] | None = None  # With other values too, as in a teacher.
@@ -132,6 +133,13 @@ class StrayCopies:
         self._earlier_averages = int(captured or 0)
         return True
 
+    def capture_flat(self, _is_late: bool) -> int:
+        return max(self._flat_averages, self._earlier_flat_averages)
+
+    def restore_flat(self, captured: Any) -> bool:
+        self._earlier_flat_averages = int(captured or 0)
+        return True
+
     def end(self) -> None:
         """Call when the job has ended, before the state is saved. Looks for a copy that was made during training."""
         if self._from_start is None:
@@ -155,9 +163,12 @@ class StrayCopies:
         self._is_under_way = is_under_way
         if only_saves and (self._earlier_averages or self._ended_with_copy):
             raise Refused(_CANNOT_FINISH)
-        if len(copies := self._living()) == self._earlier_averages:
-            for aliases in copies:
-                self._adopt(aliases, share=0.0)
+        flat = self._earlier_flat_averages
+        for is_flat, count in ((False, self._earlier_averages - flat), (True, flat)):
+            copies = [aliases for aliases in self._living() if bool(self._split(aliases[0])) == is_flat]
+            if len(copies) == count:
+                for aliases in copies:
+                    self._adopt(aliases, share=0.0)
 
     def check(self) -> None:
         """Look for copies that have changed. This waits for the device if there are any copies.
@@ -188,6 +199,7 @@ class StrayCopies:
         self._copies = [reference for reference in self._copies if id(reference()) not in map(id, aliases)]
         self._seen = self._seen and [reference for reference in self._seen if id(reference()) not in map(id, aliases)]
         self._averages += 1
+        self._flat_averages += bool(self._split(aliases[0]))
         self.is_lost = self._is_under_way
         if not self._is_under_way or share > _COSINE_MIN:
             return

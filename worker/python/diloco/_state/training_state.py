@@ -113,6 +113,7 @@ class TrainingState(Handover):
             self.registry["schedule"] = Entry(self.schedule.names, self.schedule.capture, self._restore_schedule,
                                               is_essential=True)
         self.registry["averages"] = Entry(list, self._strays.capture, self._strays.restore)
+        self.registry["flat_averages"] = Entry(list, self._strays.capture_flat, self._strays.restore_flat)
         self.registry["ends_with_copy"] = Entry(list, self._strays.capture_end, self._strays.restore_end)
         for state in self._declared:
             self._add_declared(state)
