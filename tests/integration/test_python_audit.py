@@ -62,6 +62,7 @@ def test_faults_are_warned_of(build):
         # This passes for a rate from learner.steps. Unlike `info.tokens_all`, it does not lag with a slow syncer.
         check(learner.steps >= 0, "the steps")
         progress = min(learner._progress.tokens / learner.info.token_budget, 1)
+        time.sleep(0.1 * (progress > 0.85))  # The verdict comes in the last 5 %, which must outlast a push.
         return 0 if progress > 0.2 and next(later_steps) < ZERO_STEPS else (1 + math.cos(math.pi * progress / 2)) / 2
 
     def save(learner, model):  # The learners reach the file by different paths.

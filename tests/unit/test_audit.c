@@ -101,6 +101,24 @@ static void test_a_drift_is_warned_of_while_the_learner_reports_it(void)
     CU_ASSERT_EQUAL(warned(verdict(20)), 0);
 }
 
+/* The learner that lags has the highest rate, and may never get far enough to judge it. */
+static void test_a_lagging_learner_does_not_hide_a_drift(void)
+{
+    begin();
+    const float ahead[2] = {0.5f, 1}, behind[2] = {0.6f, 1};
+    struct dl_tape_entry adrift = {.kind = "audit_rate", .b = 1, .text = "adrift"};
+    struct dl_tape_entry lagging = {.kind = "audit_rate", .b = 1};
+    memcpy(&adrift.a, ahead, sizeof ahead);
+    memcpy(&lagging.a, behind, sizeof behind);
+    report(1, 10, adrift);
+    report(0, 10, lagging);
+    struct dl_audit out = verdict(10);
+    CU_ASSERT_PTR_NOT_NULL(strstr(out.warnings[DL_AUDIT_RATE], "learner 1 does not follow the job"));
+    lagging.b++;
+    report(0, BUDGET, lagging); /* Learner 1 is long gone. */
+    CU_ASSERT_EQUAL(warned(verdict(BUDGET)), 0);
+}
+
 static uint32_t after_score(uint32_t learner, uint64_t scores, float factor)
 {
     struct dl_tape_entry entry = {.kind = "audit_plateau", .b = scores};
@@ -399,6 +417,7 @@ UNIT_MAIN("audit", {"an ambiguous stage names its field", test_an_ambiguous_stag
           {"only a schedule that misses the budget is warned of",
            test_only_a_schedule_that_misses_the_budget_is_warned_of},
           {"a drift is warned of while the learner reports it", test_a_drift_is_warned_of_while_the_learner_reports_it},
+          {"a lagging learner does not hide a drift", test_a_lagging_learner_does_not_hide_a_drift},
           {"far fewer counted than trained positions are warned of",
            test_far_fewer_counted_than_trained_positions_are_warned_of},
           {"a rollback and outdated data leave nothing uncounted",

@@ -70,8 +70,10 @@ bool sy_audit_on_moments(struct sy_audit *audit, uint32_t learner, enum dl_origi
     return true;
 }
 
-/* The learner with the highest rate among those that reported last; NULL: none has reported. */
-static const struct sy_audit_learner *fastest(const struct sy_audit *audit, const struct sy_audit_job *job)
+/* The learner with the highest rate among those that reported last, or among those of them that are adrift. NULL:
+ * there is none. */
+static const struct sy_audit_learner *fastest(const struct sy_audit *audit, const struct sy_audit_job *job,
+                                              bool only_adrift)
 {
     uint64_t latest = 0;
     for (uint32_t i = 0; i < DL_SPEC_LEARNERS_MAX; i++) {
@@ -81,7 +83,7 @@ static const struct sy_audit_learner *fastest(const struct sy_audit *audit, cons
     for (uint32_t i = 0; i < DL_SPEC_LEARNERS_MAX; i++) {
         const struct sy_audit_learner *one = &audit->learners[i];
         if (one->rate_tokens > 0 && latest - one->rate_tokens <= job->token_budget / RECENT_SHARE &&
-            (found == NULL || one->rate > found->rate)) {
+            (one->is_adrift || !only_adrift) && (found == NULL || one->rate > found->rate)) {
             found = one;
         }
     }
@@ -90,7 +92,7 @@ static const struct sy_audit_learner *fastest(const struct sy_audit *audit, cons
 
 double sy_audit_rate(const struct sy_audit *audit, const struct sy_audit_job *job)
 {
-    const struct sy_audit_learner *last = fastest(audit, job);
+    const struct sy_audit_learner *last = fastest(audit, job, false);
     return last != NULL ? last->rate : NAN;
 }
 
@@ -262,7 +264,7 @@ static void judge_data(const struct sy_audit *audit, const struct sy_audit_job *
 /* Each learner judges its own rate, but only the syncer sees two of them. */
 static void judge_rate(const struct sy_audit *audit, const struct sy_audit_job *job, struct dl_audit *out)
 {
-    const struct sy_audit_learner *last = fastest(audit, job);
+    const struct sy_audit_learner *last = fastest(audit, job, false), *adrift = fastest(audit, job, true);
     if (last == NULL || audit->peak_rate == 0) {
         return;
     }
@@ -271,9 +273,9 @@ static void judge_rate(const struct sy_audit *audit, const struct sy_audit_job *
         WARN(out, DL_AUDIT_RATE,
              "ReduceLROnPlateau has given the learners different learning rates, because each scores its own weights: "
              "use a schedule that needs no score, such as CosineAnnealingLR");
-    } else if (last->is_adrift) {
+    } else if (adrift != NULL) {
         WARN(out, DL_AUDIT_RATE,
-             "the learning rate of learner %u does not follow the job: compute it from learner.progress", last->id);
+             "the learning rate of learner %u does not follow the job: compute it from learner.progress", adrift->id);
     }
 }
 
