@@ -159,7 +159,7 @@ def loss(path: pathlib.Path) -> Section:
     title, more = "What loss to expect", "The [experiments](../tests/experiment/README.md) have every run."
     rows = {row["name"].removeprefix("val_loss_"): row for row in json.loads(path.read_text(encoding="utf-8"))}
 
-    shown = [rows[name] for name in LOSS_ROWS if name in rows and "rule" not in rows[name]]
+    shown = [rows[name] for name in LOSS_ROWS if name in rows]
     run = rows["default"]["runs"][0]
     size = f"{run['parameters'] / 1000:.0f} k parameters, {run['steps']} steps"
     decoupling = {"ratio": rows["default"]["value"] / rows["data_parallel_outer_step"]["value"]}

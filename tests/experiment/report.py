@@ -15,7 +15,7 @@ MARK = "<!-- tables: tests/experiment/report.py -->"
 MARK_END = "<!-- end of tables -->"
 COLUMNS = ["Method", "Mode", "Seeds", "Loss (range)", "Ratio", "Halfway", "Rate, floor, beta1", "Syncs",
            "Traffic saving", ""]
-NOTES = {"rule": "merge rule {rule}", "accuracy": "accuracy {accuracy:.3f}",
+NOTES = {"accuracy": "accuracy {accuracy:.3f}",
          "time_ratio": "{time_ratio:.2f} of the next row's time and {fixed_fleet_ratio:.3f} of its loss",
          "payload_saving": "payload saving {payload_saving:.0f}",
          "expert_load_max": "expert load {expert_load_min:.2f} to {expert_load_max:.2f}"}
