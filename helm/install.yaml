@@ -1780,7 +1780,7 @@ spec:
           timeoutSeconds: 5
         resources:
           limits:
-            memory: 128Mi
+            memory: 512Mi
           requests:
             cpu: 20m
             memory: 32Mi
