@@ -558,7 +558,7 @@ static enum dl_rc scale(struct sim_actor *actor, const struct sim_entry *entry, 
 
 static enum dl_rc schedule(struct sim_actor *actor, const struct sim_entry *entry, struct dl_err *err)
 {
-    struct wk_progress progress = {.tokens_all = entry->b, .budget = entry->c};
+    struct wk_progress progress = {.tokens_all = entry->b, .budget = entry->c, .is_from_tape = true};
     if (!wk_trainer_hear(actor->trainer, &progress) || wk_trainer_place(actor->trainer) != entry->a) {
         return unable(actor, err, "the schedule would not move so here");
     }

@@ -302,6 +302,27 @@ static void test_schedule(void)
     CU_ASSERT_DOUBLE_EQUAL(wk_schedule_next(&s), 0.01, 1e-12);
 }
 
+/* The count rises, stalls and falls, as it does when work is lost. A replay hears only what has moved the place. */
+static void test_recorded_moves_give_the_same_rates(void)
+{
+    struct wk_schedule live, replayed;
+    wk_schedule_init(&live, &scheduled, 4);
+    replayed = live;
+    unsigned seed = 1, moves = 0, differences = 0;
+    for (uint64_t step = 0, count = 0; step < 2000; step++) {
+        uint64_t change = (uint64_t)rand_r(&seed) % 4;
+        count = rand_r(&seed) % 3 == 0 ? count - DL_MIN(count, change) : count + change / 2 * 2;
+        if (hear(&live, count * 64)) {
+            moves++;
+            differences +=
+                !wk_schedule_hear(&replayed, &(struct wk_progress){.tokens_all = count * 64, .is_from_tape = true});
+        }
+        differences += wk_schedule_next(&live) != wk_schedule_next(&replayed);
+    }
+    CU_ASSERT(moves > 100);
+    CU_ASSERT_EQUAL(differences, 0);
+}
+
 /* On noise, step t of a fresh Adam is sqrt((1 + b^t) / (1 - b^t)) times as long as a warm one's. */
 static void test_a_joiners_steps_are_as_long_as_the_others(void)
 {
@@ -564,6 +585,7 @@ UNIT_MAIN("train", {"learns", test_learns}, {"same bits", test_same_bits},
           {"Muon learns and hands over its state", test_muon}, {"late joiner", test_late_joiner},
           {"a joiner's steps are as long as the others'", test_a_joiners_steps_are_as_long_as_the_others},
           {"gives up between layers", test_gives_up_between_layers}, {"schedule", test_schedule},
+          {"recorded moves give the same rates", test_recorded_moves_give_the_same_rates},
           {"same rate for all", test_learners_of_one_job_have_the_same_rate}, {"not finite", test_not_finite},
           {"bad data", test_bad_data}, {"sampling", test_sampling}, {"arguments", test_arguments},
           {"the environment stands for options", test_the_environment_stands_for_options}, )

@@ -56,17 +56,17 @@ bool wk_schedule_hear(struct wk_schedule *schedule, const struct wk_progress *pr
         move(schedule, tokens);
         return true;
     }
-    if (tokens == schedule->heard_tokens) {
+    /* The tape has only the counts that moved the place, so nothing below may depend on the others. */
+    if (tokens == schedule->heard_tokens && !progress->is_from_tape) {
         return false;
     }
-    bool has_fallen = tokens < schedule->heard_tokens; /* Work was lost, which says nothing about the pace. */
     schedule->heard_tokens = tokens;
     uint64_t drift = tokens > schedule->place ? tokens - schedule->place : schedule->place - tokens;
     if (drift <= drift_max(schedule)) {
         return false;
     }
     uint64_t steps = schedule->own_steps - schedule->moved_steps;
-    if (steps > 0 && !has_fallen && tokens > schedule->moved_tokens) {
+    if (steps > 0 && tokens > schedule->moved_tokens) { /* The count falls when work is lost. */
         schedule->pace = DL_MAX((tokens - schedule->moved_tokens) / steps, UINT64_C(1));
     }
     move(schedule, tokens);
