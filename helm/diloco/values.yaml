@@ -85,7 +85,7 @@ operator:
 
 resources:
   requests: {cpu: 20m, memory: 32Mi}
-  limits: {memory: 512Mi}  # enough for about 3,000 jobs
+  limits: {memory: 512Mi}  # see "Scale" in docs/kubernetes-reference.md
 priorityClassName: ""
 nodeSelector: {kubernetes.io/os: linux}
 tolerations: []

@@ -150,7 +150,7 @@ class Experiment:
                "tried": [{key: run[key] for key in (*Point._fields, "loss")} for run in self.search(name)]}
         row |= {key: mean(runs, key) for key in ("halfway", "accuracy", "expert_load_min", "expert_load_max")
                 if all(key in run for run in runs)}
-        # Each sync is a push and an update for every learner.
+        # Each sync is a push and an update for every learner. The modes that set `warmup` turn the sync warm-up off.
         if TWO_BITS.items() <= mode.sync.items() and "warmup" in mode.sync:
             row["payload_saving"] = all_reduce / (2 * mode.learners * row["syncs"] * runs[0]["parameters"] * INT2_BYTES)
         if baseline:

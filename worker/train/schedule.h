@@ -33,7 +33,7 @@ struct wk_progress {      /* How far the ensemble is, as the syncer says it. */
     uint64_t step_tokens; /* Tokens of one step of all learners, as the job began; 0: likewise. */
     /* Only for replays of older learners, whose ramp rose to the peak rate and so did little late in the decay. */
     bool ramps_to_peak;
-    bool is_from_tape; /* For replays: this count was news, even if it equals the one that was recorded before. */
+    bool is_from_tape; /* A replay sets this, since a recorded count moves the place even if it repeats the last. */
 };
 
 struct wk_schedule {

@@ -91,7 +91,7 @@ class StrayCopies:
                  known: Callable[[], list[torch.Tensor]]) -> None:
         self._model, self.is_lost, self._is_under_way = model, False, False
         self._averages = self._earlier_averages = 0
-        self._flat_averages = self._earlier_flat_averages = 0  # Those of them that are one vector.
+        self._flat_averages = self._earlier_flat_averages = 0  # These count the averages that are one flat vector.
         self._known = lambda: [*parameters, *known()]
         self._ends_with_copy = self._ended_with_copy = False  # This process, and the one that saved the state.
         self._from_start: list[weakref.ref[torch.Tensor]] | None = None  # With other values too, as in a teacher.
