@@ -49,10 +49,11 @@ struct sy_seed {                                 /* See seed.c. */
     int64_t since_ns; /* and since when; 0: nobody was asked yet. */
 };
 
-struct sy_outage {                           /* See outage.h. */
-    int64_t merged_ns;                       /* When this process last closed a round; 0: never. */
-    int64_t behind_ns;                       /* When it heard, before any round, that other shards are far ahead. */
-    bool is_unmerged[DL_SPEC_FRAGMENTS_MAX]; /* The fragment has had no round since the last outage. */
+struct sy_outage {                            /* See outage.h. */
+    int64_t merged_ns;                        /* When this process last closed a round; 0: never. */
+    int64_t behind_ns;                        /* When it heard, before any round, that other shards are far ahead. */
+    bool is_unmerged[DL_SPEC_FRAGMENTS_MAX];  /* The fragment has had no round since the last outage. */
+    uint64_t ended_in[DL_SPEC_FRAGMENTS_MAX]; /* The version that has brought the work of an outage; 0: none. */
     uint64_t missed_tokens; /* What this shard lacked of the others' tokens in the last checkpoint that it joined. */
     uint64_t refused_tokens, refused_round; /* The same for one that it has refused since, and its rounds then. */
 };

@@ -250,13 +250,9 @@ static void test_a_shard_that_has_just_returned_stays_for_the_others(void)
     }
 }
 
-/* Learner 0 finds the restarted shard with the work of `steps`, and learner 1 does so `seconds` later. Returns the
- * second in which the first round opens. */
-static int first_round_after_outage(uint64_t steps, int seconds, bool is_plain)
+/* Two learners have trained `steps` through an outage, and learner 0 has found the restarted shard. */
+static struct rig *return_with_survivors(uint64_t steps, const struct dl_layout *layout)
 {
-    static const struct dl_tensor matrix = {.name = "w", .rank = 2, .shape = {64, 64}};
-    struct dl_layout *layout = NULL;
-    CU_ASSERT_EQUAL_FATAL(dl_layout_new(&matrix, 1, 1, DL_LAYOUT_TENSOR, &layout, NULL), DL_OK);
     struct rig *rig = rig_spec();
     rig->spec->sync.fragments = 1;
     rig->spec->sync.rule = DL_RULE_DEFAULT;
@@ -264,7 +260,9 @@ static int first_round_after_outage(uint64_t steps, int seconds, bool is_plain)
     rig_seed(rig_start(rig), 1);
     train(rig, 400, 1);
     restart(rig);
-    sy_core_set_layout(rig->core, layout, 0);
+    if (layout != NULL) {
+        sy_core_set_layout(rig->core, layout, 0);
+    }
     for (uint32_t id = 0; id < 2; id++) {
         struct sy_core_incarnation known = {.learner = id,
                                             .nonce = 100 + id,
@@ -281,6 +279,17 @@ static int first_round_after_outage(uint64_t steps, int seconds, bool is_plain)
     rig->members[1] = rig->members[0];
     uint32_t member = SY_NO_MEMBER;
     CU_ASSERT_FATAL(rig_rejoin(rig, 0, 0, &member) == DL_OK && member == 0);
+    return rig;
+}
+
+/* Learner 1 returns `seconds` after learner 0. Returns the second in which the first round opens. */
+static int first_round_after_outage(uint64_t steps, int seconds, bool is_plain)
+{
+    static const struct dl_tensor matrix = {.name = "w", .rank = 2, .shape = {64, 64}};
+    struct dl_layout *layout = NULL;
+    CU_ASSERT_EQUAL_FATAL(dl_layout_new(&matrix, 1, 1, DL_LAYOUT_TENSOR, &layout, NULL), DL_OK);
+    struct rig *rig = return_with_survivors(steps, layout);
+    uint32_t member = SY_NO_MEMBER;
     int second = 0;
     while (rig_pull(rig, 0, 0) == NULL && ++second < 100) {
         rig->now_ns += RIG_SECOND;
@@ -294,7 +303,11 @@ static int first_round_after_outage(uint64_t steps, int seconds, bool is_plain)
     const struct dl_wire_pull *pull = rig_pull(rig, 0, 0);
     CU_ASSERT_PTR_NOT_NULL_FATAL(pull);
     CU_ASSERT_EQUAL((pull->flags & DL_PULL_ORTHOGONAL) == 0, is_plain);
-    rig_push(rig, 0, 0, pull->round, 1);
+    uint64_t round = pull->round;
+    rig_push(rig, 0, 0, round, 1);
+    if (second == seconds) {
+        rig_push(rig, 1, 0, round, 1);
+    }
     CU_ASSERT_EQUAL_FATAL(rig_count(rig, SY_ACT_MERGE), 1);
     CU_ASSERT_EQUAL(sy_core_momentum(rig->core, 0).gain <= 0, is_plain);
     rig_free(rig);
@@ -308,6 +321,53 @@ static void test_the_work_of_an_outage_is_applied_once(void)
     CU_ASSERT_EQUAL(first_round_after_outage(400, 10, true), 10); /* The longest backoff. */
     CU_ASSERT_EQUAL(first_round_after_outage(400, 1000, true), 12);
     CU_ASSERT(first_round_after_outage(20, 1000, false) <= 1); /* A short restart. */
+}
+
+/* Both are back in time, and learner 1 pushes `seconds` after learner 0. */
+static void expect_outage_applied_once(int seconds, uint32_t in_first_round)
+{
+    struct rig *rig = return_with_survivors(400, NULL);
+    uint32_t member = SY_NO_MEMBER;
+    CU_ASSERT_FATAL(rig_rejoin(rig, 1, 1, &member) == DL_OK && rig_pull(rig, 0, 0) != NULL);
+    uint64_t round = rig_pull(rig, 0, 0)->round;
+    rig_push(rig, 0, 0, round, 1);
+    for (int second = 0; second < seconds && rig_count(rig, SY_ACT_MERGE) == 0; second++) {
+        rig->now_ns += RIG_SECOND;
+        rig_meta(rig, 1);
+        if (rig_count(rig, SY_ACT_MERGE) == 0) {
+            rig_meta(rig, 0);
+        }
+    }
+    if (in_first_round == 2) {
+        CU_ASSERT_EQUAL_FATAL(rig_count(rig, SY_ACT_MERGE), 0);
+        rig_push(rig, 1, 0, round, 1);
+    }
+    const struct sy_participant *merged = NULL;
+    CU_ASSERT_FATAL(rig_count(rig, SY_ACT_MERGE) == 1 && sy_core_participants(rig->core, 0, &merged) == in_first_round);
+    CU_ASSERT(merged[in_first_round - 1].trimmed <= 0);
+    rig_commit(rig, 0);
+    if (in_first_round == 1) {
+        rig_apply(rig, 0, 0);
+        rig_push(rig, 1, 0, round, 1);
+        for (int i = 0; i < 1000 && rig_count(rig, SY_ACT_MERGE) == 0; i++) {
+            rig->now_ns += rig->step_ns;
+            rig_step(rig, 0);
+            if (rig_pull(rig, 0, 0) != NULL) {
+                rig_push(rig, 0, 0, rig_pull(rig, 0, 0)->round, 0.1); /* The push of a single step. */
+            }
+        }
+        CU_ASSERT_EQUAL_FATAL(sy_core_participants(rig->core, 0, &merged), 2);
+        CU_ASSERT(merged[0].trimmed <= 0 && merged[0].counted_tokens > 0);
+        CU_ASSERT(merged[1].trimmed >= 1 && merged[1].weight < 1e-6 * merged[0].weight);
+        CU_ASSERT_EQUAL(merged[1].counted_tokens, 0);
+    }
+    rig_free(rig);
+}
+
+static void test_a_slow_survivor_does_not_repeat_the_work_of_an_outage(void)
+{
+    expect_outage_applied_once(3, 2);
+    expect_outage_applied_once(1000, 1);
 }
 
 struct outage {
@@ -588,6 +648,7 @@ UNIT_MAIN(
      test_a_shard_that_is_told_to_finish_without_much_work_fails},
     {"a shard that has just returned stays for the others", test_a_shard_that_has_just_returned_stays_for_the_others},
     {"the work of an outage is applied once", test_the_work_of_an_outage_is_applied_once},
+    {"a slow survivor does not repeat that work", test_a_slow_survivor_does_not_repeat_the_work_of_an_outage},
     {"a failover hides no warning", test_a_failover_hides_no_warning},
     {"work that stays pending", test_work_that_stays_pending_counts_as_lost},
     {"a learner that stays away", test_the_work_of_a_learner_that_stays_away_counts_as_lost},

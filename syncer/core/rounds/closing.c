@@ -74,7 +74,7 @@ static bool awaits_somebody(const struct sy_core *core, uint32_t local)
             return true;
         }
     }
-    return false;
+    return sy_outage_awaits_push(core, local);
 }
 
 static void add_participant(struct sy_core *core, uint32_t local, uint32_t m)
@@ -190,7 +190,9 @@ static void check_round(struct sy_core *core, uint32_t local)
         round->quorum_ns = now_ns;
         rounds->grace_seconds = is_again ? 0 : sy_grace_window(&core->warmup, round);
         sy_mean_add(&rounds->means.wait, sy_seconds(now_ns - round->opened_ns));
-        round->deadline_ns = now_ns + sy_ns(rounds->grace_seconds);
+        double outage_seconds = DL_RETURN_WAIT_SHARE * core->shard.spec->sync.timeout_seconds;
+        bool awaits_survivor = !is_again && sy_outage_awaits_push(core, local);
+        round->deadline_ns = now_ns + sy_ns(fmax(rounds->grace_seconds, awaits_survivor ? outage_seconds : 0));
         sy_round_move(round, SY_ROUND_GRACE);
     }
     if (round->state == SY_ROUND_GRACE && (now_ns >= round->deadline_ns || !awaits_somebody(core, local))) {

@@ -78,6 +78,24 @@ static bool has_survivors_push(const struct sy_core *core, uint32_t local)
     return false;
 }
 
+bool sy_outage_awaits_push(const struct sy_core *core, uint32_t local)
+{
+    for (uint32_t m = 0; m < core->roster.end && sy_outage_is_unmerged(core, local); m++) {
+        if (sy_answer_is_awaited(&core->rounds.at[local].answers[m]) &&
+            is_survivor(core, local, m, core->reports.members[m].copies[local].steps)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+bool sy_outage_has_overtaken(const struct sy_core *core, uint32_t local, uint32_t m)
+{
+    uint64_t version = core->outage.ended_in[local];
+    return core->rounds.at[local].answers[m].push.facts.base_version < version &&
+           version <= core->shard.fragments[local].version;
+}
+
 /* Untrusted learners keep their votes, since the guard is lenient in a round without others to compare with. */
 bool sy_outage_find_roles(const struct sy_core *core, uint32_t local, enum sy_outage_role roles[DL_SPEC_LEARNERS_MAX])
 {
@@ -112,6 +130,7 @@ void sy_outage_merged(struct sy_core *core, uint32_t local)
         outage->is_unmerged[i] = true;
     }
     outage->is_unmerged[local] = false;
+    outage->ended_in[local] = round->ends_outage ? core->shard.fragments[local].version + 1 : outage->ended_in[local];
     outage->merged_ns = core->shard.now_ns;
 }
 

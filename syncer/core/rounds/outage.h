@@ -3,7 +3,8 @@
  *
  * Learners that have trained through it, the *survivors*, each hold one long push for every fragment. So:
  *
- *   - No round opens until they are back, or the outage's progress would be applied several times.
+ *   - No round opens until they are back, and the round waits for their pushes, or the outage's progress would be
+ *     applied several times. A push that misses that round gets no weight.
  *   - That round takes the plain mean, without orthogonalization and momentum, which would overshoot.
  *   - Only survivors vote in the guard, where short pushes would make theirs look like outliers.
  *   - Learners that have started since get no weight, because their pushes describe the old weights.
@@ -19,6 +20,11 @@ bool sy_outage_is_unmerged(const struct sy_core *core, uint32_t local);
 void sy_outage_hear_lag(struct sy_core *core, uint64_t tokens);
 /* No round opens before this time. INT64_MIN: there is no such wait. */
 int64_t sy_outage_wait_end(const struct sy_core *core);
+
+/* Whether the fragment's round has yet to get the push of a survivor that it has asked. */
+bool sy_outage_awaits_push(const struct sy_core *core, uint32_t local);
+/* Whether the member's push in the fragment's round started before a version that has brought an outage's work. */
+bool sy_outage_has_overtaken(const struct sy_core *core, uint32_t local, uint32_t m);
 
 enum sy_outage_role { SY_OUTAGE_VOTES, SY_OUTAGE_ABSTAINS, SY_OUTAGE_IS_IGNORED };
 /* Sets each learner id's role in the fragment's round. Returns whether there is any other than SY_OUTAGE_VOTES. */

@@ -225,7 +225,9 @@ static void give_standings(struct sy_core *core, uint32_t local, const enum sy_o
         lightest = fmin(lightest, push->weight);
     }
     for (const struct sy_candidate *push = passed; push < end; push++) {
-        answers[push->member].push.judgement = judgement_of(push, roles[push->learner], lightest);
+        bool is_overtaken = sy_outage_has_overtaken(core, local, push->member);
+        answers[push->member].push.judgement =
+            judgement_of(push, is_overtaken ? SY_OUTAGE_IS_IGNORED : roles[push->learner], lightest);
     }
     for (uint32_t m = 0; m < core->roster.end; m++) {
         uint32_t learner = core->roster.members[m].learner;
