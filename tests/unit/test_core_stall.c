@@ -324,13 +324,19 @@ static void test_the_work_of_an_outage_is_applied_once(void)
 }
 
 /* Both are back in time, and learner 1 pushes `seconds` after learner 0. */
-static void expect_outage_applied_once(int seconds, uint32_t in_first_round)
+static void expect_outage_applied_once(int seconds, bool has_long_steps, uint32_t in_first_round)
 {
     struct rig *rig = return_with_survivors(400, NULL);
     uint32_t member = SY_NO_MEMBER;
     CU_ASSERT_FATAL(rig_rejoin(rig, 1, 1, &member) == DL_OK && rig_pull(rig, 0, 0) != NULL);
     uint64_t round = rig_pull(rig, 0, 0)->round;
     rig_push(rig, 0, 0, round, 1);
+    if (has_long_steps) {
+        int64_t step_ns = rig->step_ns;
+        rig->step_ns = 1000 * RIG_SECOND;
+        rig_step(rig, 1);
+        rig->step_ns = step_ns;
+    }
     for (int second = 0; second < seconds && rig_count(rig, SY_ACT_MERGE) == 0; second++) {
         rig->now_ns += RIG_SECOND;
         rig_meta(rig, 1);
@@ -366,8 +372,9 @@ static void expect_outage_applied_once(int seconds, uint32_t in_first_round)
 
 static void test_a_slow_survivor_does_not_repeat_the_work_of_an_outage(void)
 {
-    expect_outage_applied_once(3, 2);
-    expect_outage_applied_once(1000, 1);
+    expect_outage_applied_once(3, false, 2);
+    expect_outage_applied_once(3, true, 2); /* An ordinary round would not expect this push in time. */
+    expect_outage_applied_once(1000, false, 1);
 }
 
 struct outage {
