@@ -190,9 +190,8 @@ static void check_round(struct sy_core *core, uint32_t local)
         round->quorum_ns = now_ns;
         rounds->grace_seconds = is_again ? 0 : sy_grace_window(&core->warmup, round);
         sy_mean_add(&rounds->means.wait, sy_seconds(now_ns - round->opened_ns));
-        double outage_seconds = DL_RETURN_WAIT_SHARE * core->shard.spec->sync.timeout_seconds;
-        bool awaits_survivor = !is_again && sy_outage_awaits_push(core, local);
-        round->deadline_ns = now_ns + sy_ns(fmax(rounds->grace_seconds, awaits_survivor ? outage_seconds : 0));
+        int64_t outage_ns = !is_again && sy_outage_awaits_push(core, local) ? sy_outage_patience_ns(core) : 0;
+        round->deadline_ns = now_ns + DL_MAX(sy_ns(rounds->grace_seconds), outage_ns);
         sy_round_move(round, SY_ROUND_GRACE);
     }
     if (round->state == SY_ROUND_GRACE && (now_ns >= round->deadline_ns || !awaits_somebody(core, local))) {

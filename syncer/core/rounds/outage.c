@@ -43,11 +43,16 @@ static int64_t noticed_ns(const struct sy_core *core)
     return is_under_way(core) ? core->stall.since_ns : 0;
 }
 
+int64_t sy_outage_patience_ns(const struct sy_core *core)
+{
+    return sy_ns(DL_RETURN_WAIT_SHARE * core->shard.spec->sync.timeout_seconds);
+}
+
 int64_t sy_outage_wait_end(const struct sy_core *core)
 {
     int64_t since_ns = noticed_ns(core);
     bool waits = since_ns != 0 && sy_roster_learner_may_return(&core->roster);
-    return waits ? since_ns + sy_ns(DL_RETURN_WAIT_SHARE * core->shard.spec->sync.timeout_seconds) : INT64_MIN;
+    return waits ? since_ns + sy_outage_patience_ns(core) : INT64_MIN;
 }
 
 /* --- survivors --- */

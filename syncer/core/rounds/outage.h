@@ -18,6 +18,8 @@
 bool sy_outage_is_unmerged(const struct sy_core *core, uint32_t local);
 /* A learner reports that the other shards have so many more tokens. A newcomer can tell before any survivor is back. */
 void sy_outage_hear_lag(struct sy_core *core, uint64_t tokens);
+/* How long the shard waits for survivors to return, and how long a round then waits for their pushes. */
+int64_t sy_outage_patience_ns(const struct sy_core *core);
 /* No round opens before this time. INT64_MIN: there is no such wait. */
 int64_t sy_outage_wait_end(const struct sy_core *core);
 

@@ -1,6 +1,7 @@
 /* Judges the pushes of a round that closes. Each is rejected by the guard (guard.h), or gets one standing:
  *
  *     ignored   Its learner is idle (idleness.h), or has started during an outage that others survived (outage.h).
+ *               A push that has missed the round that ended an outage is ignored too.
  *     limited   Its learner is not trusted, or is in doubt: by the guard, or by the others' losses (cross_check.h).
  *     counted   Every other push.
  *
